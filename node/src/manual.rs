@@ -1,40 +1,18 @@
-//! The tables of the manual that are printed from the code: a test compares each with its page, and writes it with `UPDATE_EXPECT=1`. What
-//! stands around a table is written by hand.
+//! The manual's tables of commands and settings, printed from the code.
 
-use std::{fmt::Write as _, fs, path::Path};
+use std::fmt::Write as _;
 
+use carrack_host::config::key::{AGENT, SERVER, Schema};
 use clap::{Arg, Command, CommandFactory as _};
 
 use crate::{
     cli::Cli,
-    config::key::{AGENT, SERVER, Schema},
+    printed::{expect_tables, prose},
 };
-
-/// What ends a printed table.
-const END: &str = "<!-- printed until here -->";
-
-/// Compares the tables of a page with what the code prints. Each stands in the page behind a line `<!-- printed: NAME -->`.
-#[track_caller]
-pub(crate) fn expect_tables(page: &str, tables: &[(&str, String)]) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
-    let mut text = fs::read_to_string(&path).expect("the page is there");
-    for (name, table) in tables {
-        let begin = format!("<!-- printed: {name} -->");
-        let (before, rest) = text.split_once(&begin).unwrap_or_else(|| panic!("{page} has no line {begin}"));
-        let (_, after) = rest.split_once(END).unwrap_or_else(|| panic!("{page} has no line {END} behind {begin}"));
-        text = format!("{before}{begin}\n\n{table}\n{END}{after}");
-    }
-    expect_test::expect_file![path].assert_eq(&text);
-}
 
 /// Code as it stands in the cell of a table.
 pub(crate) fn code(text: &str) -> String {
     format!("`{}`", text.replace('|', "\\|"))
-}
-
-/// A sentence as it stands in the cell of a table.
-pub(crate) fn prose(text: &str) -> String {
-    text.replace('|', "\\|").replace('<', "\\<")
 }
 
 #[test]

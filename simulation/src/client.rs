@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use carrack::{
-    api::http::parameters::BOOTSTRAP_SECRET,
+use carrack_api::http::parameters::BOOTSTRAP_SECRET;
+use carrack_host::{
     network::Network,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},

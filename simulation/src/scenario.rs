@@ -4,8 +4,8 @@ pub mod year;
 
 use std::time::Duration;
 
-use carrack::config::RaftSettings;
 use carrack_authority::{ca_config::CaConfig, key::KeyKind};
+use carrack_host::config::RaftSettings;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, ensure};
-use carrack::{server::agent_token::AgentTokenText, tls::client::ServerRoots};
+use carrack_host::tls::client::ServerRoots;
 use carrack_proto::agent::follow_response::Told;
+use carrack_roles::server::agent_token::AgentTokenText;
 use carrack_tests::{
     cluster::Cluster,
     grpc::{connect_agent, join_agent},
@@ -118,7 +119,10 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
 }
 
 /// Has so many agents join, by another server than the one that is measured.
-fn join(cluster: &mut Cluster, agents: usize) -> anyhow::Result<Vec<carrack::keys::server_keys::ServerCredential>> {
+fn join(
+    cluster: &mut Cluster,
+    agents: usize,
+) -> anyhow::Result<Vec<carrack_host::keys::server_keys::ServerCredential>> {
     let client = cluster.any().client().with_token(&cluster.token);
     let grpc = cluster.any().grpc.to_string();
     let join = |number: usize| {

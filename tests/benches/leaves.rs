@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use carrack::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
-    tls::client::ServerRoots,
-};
 use carrack_authority::{
     key::KeyKind,
     spiffe::{Identity, Name, SpiffeId},
     x509::{RequestedName, build_csr},
+};
+use carrack_host::{
+    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
+    tls::client::ServerRoots,
 };
 use carrack_tests::{cluster::Cluster, grpc};
 use clap::Args;

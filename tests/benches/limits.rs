@@ -2,7 +2,6 @@
 
 use std::{fs::File, io::Write, path::Path, sync::Arc, time::Duration};
 
-use carrack::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use carrack_authority::{
     id::Serial,
     key::{Der, KeyKind, Signer},
@@ -14,6 +13,7 @@ use carrack_authority::{
         certificate::{IssuerProfile, RootProfile, make_root, sign_issuer},
     },
 };
+use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use tokio::time::Instant;
 
 /// How long each limit is measured.

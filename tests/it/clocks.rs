@@ -2,14 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack::{
-    assembly::{Server, Start},
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
-    server::{
-        desk::{DnsNames, Granted, IssueRequest, Issued},
-        ports::MachineClock,
-    },
-};
+use carrack_assembly::{Server, Start};
 use carrack_authority::{
     Command,
     acl::{AccessorId, PolicyId, Token, token::secret_digest},
@@ -23,7 +16,12 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, RequestedName, build_csr},
 };
+use carrack_host::{
+    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
+    machine::MachineClock,
+};
 use carrack_raft::ports::WallClock;
+use carrack_roles::server::desk::{DnsNames, Granted, IssueRequest, Issued};
 use carrack_tests::in_process::{Datacenter, until};
 use tokio::time::Instant;
 use uuid::Uuid;

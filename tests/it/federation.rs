@@ -2,11 +2,11 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use carrack::{
+use carrack_authority::{federation::Table, time::Timestamp};
+use carrack_host::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     tls::workload::{Workload, shake_hands},
 };
-use carrack_authority::{federation::Table, time::Timestamp};
 use carrack_tests::{
     cluster::Cluster,
     command::Ended,

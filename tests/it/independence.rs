@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack::assembly::{Agent, AgentOptions, AgentPorts, Start};
+use carrack_assembly::{Agent, AgentOptions, AgentPorts, Start};
 use carrack_authority::{federation::Table, issuer::IssuerPhase, time::Timestamp};
 use carrack_tests::{
     http::{Answer, Http},

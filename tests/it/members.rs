@@ -1,6 +1,6 @@
 //! Servers leave a datacenter: nobody is told that one is gone while the others cannot do without it.
 
-use carrack::assembly::Start;
+use carrack_assembly::Start;
 use carrack_authority::Command;
 use carrack_tests::{
     cluster::Cluster,

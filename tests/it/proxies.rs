@@ -2,14 +2,14 @@
 
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
-use carrack::keys::{
-    aws_lc::AwsLcKeyMaker,
-    secret::{KeyMaker, SecretKey},
-};
 use carrack_authority::{
     key::KeyKind,
     spiffe::Identity,
     x509::{CertificateFacts, RequestedName, build_csr, pem},
+};
+use carrack_host::keys::{
+    aws_lc::AwsLcKeyMaker,
+    secret::{KeyMaker, SecretKey},
 };
 use carrack_proto::{
     istio::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},

@@ -10,11 +10,9 @@ use std::{
     thread,
 };
 
-use carrack::{
-    api::http::routes::ROUTES,
-    keys::sealing::{AgeSealer, Sealer},
-    server::join_token::JoinTokenText,
-};
+use carrack_api::http::routes::ROUTES;
+use carrack_host::keys::sealing::{AgeSealer, Sealer};
+use carrack_roles::server::join_token::JoinTokenText;
 use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San, pem},
@@ -23,10 +21,9 @@ use carrack_tests::{
     server::{Server, Start},
     wait,
 };
+use needles::Needles;
 use serde_json::{Value, json};
 use uuid::Uuid;
-
-use needles::Needles;
 
 /// From each server: enough entries for a snapshot at the least threshold that can be set.
 const LEAVES: usize = 35;

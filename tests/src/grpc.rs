@@ -3,26 +3,27 @@
 use std::{fs, sync::Arc};
 
 use anyhow::Context;
-use carrack::{
+use carrack_authority::{
+    key::{Der, KeyKind},
+    spiffe::{Identity, SpiffeId, SpiffePath},
+    x509::{RequestedName, build_csr, pem},
+};
+use carrack_host::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
+    machine::MachineClock,
     network::Tcp,
-    server::{agent_token::AgentTokenText, ports::MachineClock},
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
         identity::ServerIdentity,
     },
 };
-use carrack_authority::{
-    key::{Der, KeyKind},
-    spiffe::{Identity, SpiffeId, SpiffePath},
-    x509::{RequestedName, build_csr, pem},
-};
 use carrack_proto::{
     agent::{JoinRequest, agents_client::AgentsClient},
     server::{SignRequest, SignResponse, certificates_client::CertificatesClient},
 };
 use carrack_raft::ports::WallClock;
+use carrack_roles::server::agent_token::AgentTokenText;
 use hyper_util::rt::TokioIo;
 use tonic::{
     Request, Status,

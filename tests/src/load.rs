@@ -10,12 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use carrack::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use carrack_authority::{
     key::KeyKind,
     spiffe::{Identity, SpiffeId},
     x509::{RequestedName, build_csr, pem},
 };
+use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use serde_json::{Value, json};
 
 use crate::{

@@ -8,14 +8,6 @@ use std::{
     time::Duration,
 };
 
-use carrack::{
-    keys::{
-        aws_lc::AwsLcKeyMaker, sealing::AgeSealer, secret::KeyMaker as _, server_keys::ServerKeys,
-        store::MemoryKeyStore,
-    },
-    provider::{BridgeToSign, BuiltinProvider, CaProvider as _, IssuerToSign, RootRequest, SealTo, SuppliedRoot},
-    server::ports::{MachineClock, MachineEntropy},
-};
 use carrack_authority::{
     id::{NodeId, Revision, Serial},
     key::{Der, KeyKind, Signer},
@@ -26,6 +18,16 @@ use carrack_authority::{
         CertificateFacts, CsrLimits, RequestedName, SignedCertificate, VerifiedCsr, VerifiedIssuerCsr, build_csr, pem,
         served::Above,
     },
+};
+use carrack_host::{
+    keys::{
+        aws_lc::AwsLcKeyMaker, sealing::AgeSealer, secret::KeyMaker as _, server_keys::ServerKeys,
+        store::MemoryKeyStore,
+    },
+    machine::{MachineClock, MachineEntropy},
+};
+use carrack_outside::provider::{
+    BridgeToSign, BuiltinProvider, CaProvider as _, IssuerToSign, RootRequest, SealTo, SuppliedRoot,
 };
 use carrack_raft::ports::{Entropy as _, WallClock as _};
 use tokio::runtime::Runtime;

@@ -1,5 +1,5 @@
-//! Which crate may know which: `tests -> simulation -> node -> { raft, federation } -> proto -> authority`, `node -> aws-pca`,
-//! `node -> pkcs11 -> authority`, and nothing else but `features`, which has no code.
+//! Which crate may know which: `tests -> { simulation, node } -> assembly -> api -> roles -> outside -> host -> { raft, federation } -> proto ->
+//! authority`, `outside -> aws-pca`, `outside -> pkcs11 -> authority`, and nothing else but `features`, which has no code.
 
 use std::collections::BTreeSet;
 
@@ -7,32 +7,23 @@ use cargo_metadata::MetadataCommand;
 
 use super::files::root;
 
-/// Each crate of ours with the crates of ours that it may name.
-const ALLOWED: [(&str, &[&str]); 10] = [
-    (FEATURES, &[]),
-    ("carrack-authority", &[]),
-    ("carrack-aws-pca", &[]),
-    ("carrack-proto", &["carrack-authority"]),
-    ("carrack-raft", &["carrack-proto", "carrack-authority"]),
-    ("carrack-federation", &["carrack-proto", "carrack-authority"]),
-    ("carrack-pkcs11", &["carrack-authority"]),
-    (
-        "carrack",
-        &[
-            "carrack-raft",
-            "carrack-federation",
-            "carrack-pkcs11",
-            "carrack-proto",
-            "carrack-authority",
-            "carrack-aws-pca",
-        ],
-    ),
-    ("carrack-simulation", &["carrack", "carrack-raft", "carrack-federation", "carrack-proto", "carrack-authority"]),
-    (
-        "carrack-tests",
-        &["carrack-simulation", "carrack", "carrack-raft", "carrack-federation", "carrack-proto", "carrack-authority"],
-    ),
+/// Our crates from the bottom up. Each may name those of the layers below its own.
+const LAYERS: [&[&str]; 11] = [
+    &[FEATURES],
+    &["carrack-authority", "carrack-aws-pca"],
+    &["carrack-proto", "carrack-pkcs11"],
+    &["carrack-raft", "carrack-federation"],
+    &["carrack-host"],
+    &["carrack-outside"],
+    &["carrack-roles"],
+    &["carrack-api"],
+    &["carrack-assembly"],
+    &["carrack", "carrack-simulation"],
+    &["carrack-tests"],
 ];
+
+/// Clients of what holds a root's key: `carrack-outside` alone names them.
+const KEY_HOLDERS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
 
 /// The list of dependencies' features, which every crate may name.
 const FEATURES: &str = "carrack-features";
@@ -95,12 +86,17 @@ pub(crate) fn violations(arrows: &BTreeSet<Arrow>) -> Vec<String> {
 }
 
 fn violation(arrow: &Arrow) -> Option<String> {
-    let Some((_, allowed)) = ALLOWED.iter().find(|(package, _)| *package == arrow.from) else {
+    let layer_of = |package: &str| LAYERS.iter().position(|layer| layer.contains(&package));
+    let Some(from) = layer_of(&arrow.from) else {
         return Some(format!("{} is a package that the list of arrows does not know", arrow.from));
     };
     let to = arrow.to.split(' ').next().unwrap_or_default();
-    let is_ours = (to == "carrack" || to.starts_with("carrack-")) && to != FEATURES;
-    (is_ours && !allowed.contains(&to)).then(|| format!("{} must not depend on {}", arrow.from, arrow.to))
+    let is_ours = to == "carrack" || to.starts_with("carrack-");
+    let is_allowed = match KEY_HOLDERS.contains(&to) {
+        true => arrow.from == "carrack-outside",
+        false => layer_of(to).is_some_and(|to| to < from),
+    };
+    (is_ours && !is_allowed).then(|| format!("{} must not depend on {}", arrow.from, arrow.to))
 }
 
 /// Dependencies of `authority` that are not in its list.
@@ -158,6 +154,8 @@ mod tests {
             ("carrack-raft", "carrack (build)"),
             ("carrack", "carrack-simulation (dev)"),
             ("carrack-simulation", "carrack-tests"),
+            ("carrack-simulation", "carrack"),
+            ("carrack-roles", "carrack-api"),
             ("carrack-unheard-of", "serde"),
             (FEATURES, "carrack-authority"),
         ];
@@ -171,14 +169,14 @@ mod tests {
         let allowed = [
             ("carrack-tests", "carrack-simulation"),
             ("carrack-tests", "carrack"),
-            ("carrack-simulation", "carrack"),
+            ("carrack-simulation", "carrack-assembly"),
             ("carrack", "carrack-raft"),
-            ("carrack", "carrack-aws-pca"),
+            ("carrack-outside", "carrack-aws-pca"),
             ("carrack", "carrack-federation"),
             ("carrack-raft", "carrack-proto"),
             ("carrack-federation", "carrack-authority"),
             ("carrack-proto", "carrack-authority"),
-            ("carrack", "carrack-pkcs11"),
+            ("carrack-outside", "carrack-pkcs11"),
             ("carrack-pkcs11", "carrack-authority"),
             ("carrack-raft", "openraft"),
             ("carrack-raft", FEATURES),

@@ -5,11 +5,16 @@ use std::{collections::BTreeSet, process::Command};
 use super::files::root;
 
 /// What is built alone: a package, and the kinds of dependencies that take part. The tests of a crate bring its dev-dependencies in.
-const ALONE: [(&str, &str); 10] = [
+const ALONE: [(&str, &str); 15] = [
     ("carrack", "normal,build"),
     ("carrack", "normal,build,dev"),
     ("carrack-simulation", "normal,build"),
     ("carrack-tests", "normal,build"),
+    ("carrack-assembly", "normal,build,dev"),
+    ("carrack-api", "normal,build,dev"),
+    ("carrack-roles", "normal,build,dev"),
+    ("carrack-outside", "normal,build,dev"),
+    ("carrack-host", "normal,build,dev"),
     ("carrack-raft", "normal,build,dev"),
     ("carrack-federation", "normal,build,dev"),
     ("carrack-pkcs11", "normal,build,dev"),
@@ -24,19 +29,20 @@ pub(crate) fn built_twice() -> Vec<String> {
     let alone = ALONE.iter().flat_map(|(package, edges)| {
         other_sets(package, &features(&["--package", package, "--edges", edges]), &workspace)
     });
-    alone.collect()
+    let with_all = features(&["--workspace", "--all-features", "--edges", "normal,build,dev"]);
+    alone.chain(other_sets("without --all-features, the workspace", &workspace, &with_all)).collect()
 }
 
 /// Each dependency with its features, as `name version|features`.
 fn features(selection: &[&str]) -> BTreeSet<String> {
     let tree = Command::new(env!("CARGO"))
-        .args(["tree", "--locked", "--prefix", "none", "--no-dedupe", "--format", "{p}|{f}"])
+        .args(["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}"])
         .args(selection)
         .current_dir(root())
         .output()
         .expect("cargo can be started");
     assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
-    let text = String::from_utf8_lossy(&tree.stdout).replace(" (proc-macro)", "");
+    let text = String::from_utf8_lossy(&tree.stdout).replace(" (proc-macro)", "").replace(" (*)", "");
     // Ours differ on purpose: only the simulator has the bugs on purpose.
     text.lines().filter(|line| line.contains('|') && !line.starts_with("carrack")).map(str::to_owned).collect()
 }

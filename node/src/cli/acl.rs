@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use carrack_api::http::parameters::BOOTSTRAP_SECRET;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -16,7 +17,6 @@ use super::{
     output::{Format, Output, or_dash, visible},
     token::duration_text,
 };
-use crate::api::http::parameters::BOOTSTRAP_SECRET;
 
 /// Decides who may do what.
 #[derive(Clone, Debug, Subcommand)]

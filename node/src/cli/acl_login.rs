@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use carrack_host::keys::public::blocks;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,7 +17,6 @@ use super::{
     output::{Format, Output, or_dash},
     token::duration_text,
 };
-use crate::keys::public::blocks;
 
 /// Auth methods.
 #[derive(Clone, Debug, Subcommand)]

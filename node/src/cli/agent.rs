@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use carrack_assembly::AgentOptions;
+use carrack_host::config::{Loaded, agent::AgentConfig};
+use carrack_roles::{agent::directory::AGENT_FILE, server::token_text::BadToken};
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
@@ -14,12 +17,6 @@ use super::{
     output::{Format, Output, or_dash, visible, yes_or_no},
     server::token_text,
     settings::{AgentFlags, ConfigArgs},
-};
-use crate::{
-    agent::directory::AGENT_FILE,
-    assembly::AgentOptions,
-    config::{Loaded, agent::AgentConfig},
-    server::token_text::BadToken,
 };
 
 const ROUTE: &str = "/v1/carrack/agents";

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use carrack_authority::x509::pem::CERTIFICATE;
+use carrack_outside::provider::builtin::BUILTIN;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -14,7 +15,6 @@ use super::{
     files,
     output::{Format, Output, visible},
 };
-use crate::provider::builtin::BUILTIN;
 
 const REQUEST: &str = "/v1/carrack/ca/root-request";
 const ROOT_CERTIFICATE: &str = "/v1/carrack/ca/root-certificate";

@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use carrack_api::http::answer::CONTENT_HASH;
 use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
@@ -13,7 +14,6 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::{api::segment, connection::Connection, error::CliError, files, inspect::NOT_PEM};
-use crate::api::http::answer::CONTENT_HASH;
 
 /// A server that does not accept a connection in this time is not there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_host::config::duration;
 use clap::Subcommand;
 use serde::Deserialize;
 
@@ -10,7 +11,6 @@ use super::{
     error::CliError,
     output::{Format, Output},
 };
-use crate::config::duration;
 
 const ROUTE: &str = "/v1/carrack/clock";
 

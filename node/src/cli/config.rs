@@ -1,17 +1,17 @@
 //! `carrack config validate|show`: what a server or agent would run with, without running it.
 
+use carrack_host::config::{
+    Loaded, Purpose,
+    agent::load_agent,
+    key::{AGENT, SERVER},
+    load,
+};
 use clap::{Args, Subcommand};
 
 use super::{
     error::CliError,
     output::{Format, Output},
     settings::{AnyFlags, ConfigArgs},
-};
-use crate::config::{
-    Loaded, Purpose,
-    agent::load_agent,
-    key::{AGENT, SERVER},
-    load,
 };
 
 /// Looks at a configuration without starting what it is for.

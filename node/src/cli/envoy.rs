@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
+use carrack_api::socket::ROOTS_BY_DOMAIN;
 use carrack_authority::spiffe::Name;
+use carrack_roles::proxy::Upstream;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
 use super::{error::CliError, leaf::service_name, mesh::PlaceArgs, output::Output};
-use crate::{api::socket::ROOTS_BY_DOMAIN, proxy::Upstream};
 
 const AGENT: &str = "carrack_agent";
 const PROGRAM: &str = "local_program";

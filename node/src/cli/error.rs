@@ -1,15 +1,13 @@
 //! Why a command failed, said to a person: what happened, to what, why, and what to do next. Exit code 2: the command was used wrongly.
 
-use carrack_raft::error_chain::chain_of;
 use std::{error::Error, fmt::Write as _, io, path::PathBuf};
 
+use carrack_assembly::{AgentStartError, StartError};
+use carrack_host::{config::ConfigError, keys::secret::KeyError};
+use carrack_raft::error_chain::chain_of;
+use carrack_roles::proxy::ProxyError;
+
 use super::dev::DevError;
-use crate::{
-    assembly::{AgentStartError, StartError},
-    config::ConfigError,
-    keys::secret::KeyError,
-    proxy::ProxyError,
-};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]

@@ -9,12 +9,12 @@ use std::{
 };
 
 use carrack_authority::{key::Der, x509::pem::encode};
-
-use super::error::CliError;
-use crate::{
+use carrack_host::{
     keys::public::{NotPublic, expect_public},
     written_text,
 };
+
+use super::error::CliError;
 
 /// The longest file that a command reads: a bundle of hundreds of roots is smaller.
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -10,6 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::dns_name::DnsNameError,
 };
+use carrack_host::machine::MachineClock;
 use carrack_raft::ports::WallClock;
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -20,7 +21,6 @@ use super::{
     error::CliError,
     output::{Format, Output, visible},
 };
-use crate::server::ports::MachineClock;
 
 const ROUTE: &str = "/v1/carrack/issuance";
 /// Records a request: about a megabyte.

@@ -12,6 +12,13 @@ use carrack_authority::{
     spiffe::{Name, SpiffeId, TrustDomain},
     x509::pem::CERTIFICATE_REQUEST,
 };
+use carrack_host::{
+    keys::{
+        aws_lc::AwsLcKeyMaker,
+        secret::{KeyMaker, SecretKey},
+    },
+    leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, unkept},
+};
 use clap::{Args, Subcommand};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde_json::{Value, json};
@@ -29,13 +36,6 @@ use super::{
     requested::{left_out, request_in},
     scope::service_in_namespace,
     token::duration_text,
-};
-use crate::{
-    keys::{
-        aws_lc::AwsLcKeyMaker,
-        secret::{KeyMaker, SecretKey},
-    },
-    leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, unkept},
 };
 
 const SIGN: &str = "/v1/carrack/sign";

@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
+use carrack_host::config::agent::path_of_socket;
+use carrack_roles::proxy::{Upstream, has_port};
 use clap::Args;
 
 use super::error::CliError;
-use crate::{
-    config::agent::path_of_socket,
-    proxy::{Upstream, has_port},
-};
 
 /// Where SPIFFE's clients look for the socket, too.
 pub(super) const SOCKET_VARIABLE: &str = "SPIFFE_ENDPOINT_SOCKET";

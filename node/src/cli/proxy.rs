@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, io::Write, net::SocketAddr};
 
 use carrack_authority::spiffe::Name;
+use carrack_roles::proxy::ProxyOptions;
 use clap::Args;
 
 use super::{error::CliError, leaf::service_name, mesh::PlaceArgs};
-use crate::proxy::ProxyOptions;
 
 /// What the proxy does.
 #[derive(Clone, Debug, Args)]

@@ -9,7 +9,19 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
+use carrack_host::{
+    config::{LogFormat, LogSettings},
+    jitter::spread,
+    keys::secret::SecretKey,
+    leaf_files::{
+        Access, CommandLine, Contents, FilesSettings, KeepError, KeptFiles, LeafFeed, Mode, Owner, SignalTo, Telling,
+        Troubles, copy_of,
+    },
+    machine::{MachineClock, MachineEntropy},
+    telemetry::hardening::harden_process,
+};
 use carrack_raft::{error_chain::chain_of, ports::WallClock};
+use carrack_roles::agent::leaf_cache::renewal_of;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -19,18 +31,6 @@ use super::{
     error::{CliError, speaks_otherwise},
     leaf::LeafGetArgs,
     run::start_logs,
-};
-use crate::{
-    agent::leaf_cache::renewal_of,
-    config::{LogFormat, LogSettings},
-    jitter::spread,
-    keys::secret::SecretKey,
-    leaf_files::{
-        Access, CommandLine, Contents, FilesSettings, KeepError, KeptFiles, LeafFeed, Mode, Owner, SignalTo, Telling,
-        Troubles, copy_of,
-    },
-    server::ports::{MachineClock, MachineEntropy},
-    telemetry::hardening::harden_process,
 };
 
 /// It blocks by the hash of its content, on agents and on servers.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_api::http::span;
 use carrack_authority::given::Given;
 use clap::Args;
 use serde::Deserialize;
@@ -16,7 +17,6 @@ use super::{
     rotation_status::{Rotation, fetch, fetch_of_primary, scheduled},
     rotation_watch::{ProbeArguments, Watch},
 };
-use crate::api::http::span;
 
 pub(super) const ROTATION: &str = "/v1/carrack/ca/rotation";
 const TAINT: &str = "/v1/carrack/ca/taint";

@@ -3,6 +3,7 @@
 
 use std::{io::IsTerminal, sync::Arc, time::Duration};
 
+use carrack_host::machine::MachineClock;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
@@ -15,7 +16,6 @@ use super::{
     probe::{Prober, Target, View},
     rotation_status::{CaStatus, fetch_draining},
 };
-use crate::server::ports::MachineClock;
 
 /// How long `--watch` bears that nobody answers.
 const PATIENCE: Duration = Duration::from_secs(30);

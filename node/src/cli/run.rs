@@ -5,6 +5,16 @@ use std::{
     time::Duration,
 };
 
+use carrack_assembly::{Agent, AgentPorts, Server, Start};
+use carrack_host::{
+    config::{LogFormat, LogSettings, Source, log_level},
+    open_files::OpenFiles,
+    telemetry::{hardening::harden_process, logs},
+};
+use carrack_roles::{
+    proxy::{self, ProxyOptions, ProxyPorts},
+    server::ServerPorts,
+};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::timeout;
 
@@ -15,14 +25,6 @@ use super::{
     proxy::announce_proxy,
     server::{DevArgs, ServerArgs},
     signals::{Ends, HangUps, Reloaded},
-};
-use crate::{
-    assembly::{Agent, AgentPorts, Server, Start},
-    config::{LogFormat, LogSettings, Source, log_level},
-    open_files::OpenFiles,
-    proxy::{self, ProxyOptions, ProxyPorts},
-    server::ServerPorts,
-    telemetry::{hardening::harden_process, logs},
 };
 
 /// How long the first server may take until its datacenter has begun; it goes on trying after that.

@@ -6,6 +6,16 @@ use std::{
     path::PathBuf,
 };
 
+use carrack_assembly::Start;
+use carrack_host::{
+    config::{ConfigError, Loaded, Purpose},
+    data_directory::holds_server,
+};
+use carrack_roles::server::{
+    federation_token::FederationTokenText,
+    join_token::JoinTokenText,
+    token_text::{BadToken, TOKEN_TEXT_BYTES_MAX},
+};
 use clap::Args;
 
 use super::{
@@ -13,16 +23,6 @@ use super::{
     error::CliError,
     files,
     settings::{ConfigArgs, ServerFlags},
-};
-use crate::{
-    assembly::Start,
-    config::{ConfigError, Loaded, Purpose},
-    data_directory::holds_server,
-    server::{
-        federation_token::FederationTokenText,
-        join_token::JoinTokenText,
-        token_text::{BadToken, TOKEN_TEXT_BYTES_MAX},
-    },
 };
 
 /// Runs a server of a datacenter.

@@ -2,14 +2,13 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-
-use crate::config::{
+use carrack_host::config::{
     ConfigError, Layers, Loaded, Purpose,
     agent::{AgentConfig, load_agent},
     key::{AGENT, Key, SEPARATOR, SERVER, Schema},
     load,
 };
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 /// A configuration file and the flags that beat it. `F`: the flags.
 #[derive(Clone, Debug, Args)]

@@ -1,12 +1,11 @@
 //! The signals of a service manager: SIGTERM and SIGINT end a process, SIGHUP has it read its configuration again.
 
-use carrack_raft::error_chain::chain_of;
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::{
+use carrack_host::{
     config::{ConfigError, Loaded, LogSettings},
     telemetry::logs,
 };
+use carrack_raft::error_chain::chain_of;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The one setting that changes while a process runs.
 const CHANGES_NOW: &str = "log.level";

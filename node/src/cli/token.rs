@@ -1,5 +1,6 @@
 //! `carrack token`: one-time tokens with which one named server or the agent of one host joins the datacenter, and those that nobody has used.
 
+use carrack_host::config::duration;
 use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::json;
@@ -10,7 +11,6 @@ use super::{
     error::CliError,
     output::{Format, Output, visible},
 };
-use crate::config::duration;
 
 const JOIN_ROUTE: &str = "/v1/carrack/join-token";
 const AGENT_ROUTE: &str = "/v1/carrack/agent-token";

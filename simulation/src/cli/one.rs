@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::Context;
-use carrack::{
+use carrack_authority::planted::{Bug, arm};
+use carrack_host::{
     config::{LogFormat, LogSettings},
     telemetry::logs,
 };
-use carrack_authority::planted::{Bug, arm};
 use clap::{Args, builder::ArgPredicate};
 
 use super::{Numbers, describe, progress::say, saved::SavedWorld};

@@ -4,8 +4,8 @@
 use std::fmt;
 
 use aws_lc_rs::agreement::{self, UnparsedPublicKey};
-use carrack::keys::secret::{KeyError, SecretKey};
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
+use carrack_host::keys::secret::{KeyError, SecretKey};
 use p256::{
     elliptic_curve::{Curve as _, PrimeField as _, bigint::ArrayEncoding as _, ops::Reduce, sec1::ToEncodedPoint as _},
     pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _},
@@ -108,7 +108,7 @@ impl fmt::Debug for CurveSigner {
 
 #[cfg(test)]
 mod tests {
-    use carrack::keys::signer::SoftwareSigner;
+    use carrack_host::keys::signer::SoftwareSigner;
 
     use super::*;
 

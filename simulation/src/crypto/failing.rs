@@ -5,8 +5,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use carrack::keys::secret::{KeyError, KeyMaker, SecretKey};
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
+use carrack_host::keys::secret::{KeyError, KeyMaker, SecretKey};
 
 /// Whether the keys of a server fail. Clones share it.
 #[derive(Clone, Debug, Default)]

@@ -11,12 +11,12 @@ use aws_lc_rs::{
     encoding::{AsDer as _, Pkcs8V1Der},
     signature::Ed25519KeyPair,
 };
-use carrack::keys::{
+use carrack_authority::key::{KeyKind, Signer};
+use carrack_host::keys::{
     aws_lc::AwsLcKeyMaker,
     secret::{KeyError, KeyMaker, SecretKey},
     signer::SoftwareSigner,
 };
-use carrack_authority::key::{KeyKind, Signer};
 use carrack_raft::ports::Entropy as _;
 use zeroize::Zeroizing;
 

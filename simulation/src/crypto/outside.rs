@@ -7,10 +7,6 @@ use std::{
     time::Duration,
 };
 
-use carrack::{
-    keys::secret::{KeyMaker, SecretKey},
-    provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest},
-};
 use carrack_authority::{
     id::{KeyId, Serial},
     key::Signer,
@@ -21,6 +17,8 @@ use carrack_authority::{
         facts::CertificateFacts,
     },
 };
+use carrack_host::keys::secret::{KeyMaker, SecretKey};
+use carrack_outside::provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest};
 use futures::future::{BoxFuture, FutureExt};
 use rand::RngExt;
 use tokio::time::sleep;

@@ -1,11 +1,11 @@
 //! The RSA keys of simulated servers: finding primes takes seconds and cannot be seeded through aws-lc, so that the keys
 //! come from files beside this one. They are published, hence secret to nobody.
 
-use carrack::keys::{
+use carrack_authority::key::KeyKind;
+use carrack_host::keys::{
     aws_lc::AwsLcKeyMaker,
     secret::{KeyError, KeyMaker as _, SecretKey},
 };
-use carrack_authority::key::KeyKind;
 use p256::pkcs8::{
     PrivateKeyInfo,
     der::{Decode as _, Reader as _, SliceReader, asn1::UintRef},

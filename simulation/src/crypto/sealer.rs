@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use carrack::keys::sealing::{
+use carrack_host::keys::sealing::{
     AgeSealer, Recipient, SEALED_BYTES_MAX, SealError, Sealer, SealingIdentity, check_sealable,
 };
 use zeroize::Zeroizing;

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carrack::server::desk::ISSUE_WITHIN;
 use carrack_authority::{
     Command, Outcome,
     federation::{Change, Followed, Table},
@@ -14,6 +13,7 @@ use carrack_authority::{
     issuance::Issuance,
     time::Timestamp,
 };
+use carrack_roles::server::desk::ISSUE_WITHIN;
 
 use super::{
     Invariant, Scene,

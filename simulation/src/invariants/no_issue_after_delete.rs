@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carrack::server::desk::ISSUE_WITHIN;
 use carrack_authority::{
     Command, Outcome,
     acl::{AccessorId, PolicyId, Role, RoleId, Token},
@@ -17,6 +16,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffePath},
     time::Timestamp,
 };
+use carrack_roles::server::desk::ISSUE_WITHIN;
 
 use super::{Invariant, Scene, seen::Applied};
 use crate::{

@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use carrack::agent::leaf_cache::Listed;
 use carrack_authority::time::Timestamp;
+use carrack_roles::agent::leaf_cache::Listed;
 
 use super::{Invariant, Scene};
 use crate::world::agent::Knows;

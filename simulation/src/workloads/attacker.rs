@@ -8,11 +8,11 @@ mod server_ports;
 
 use std::{sync::Arc, time::Duration};
 
-use carrack::keys::secret::KeyMaker;
 use carrack_authority::{
     key::{KeyKind, Signer},
     x509::{RequestedName, build_csr, pem},
 };
+use carrack_host::keys::secret::KeyMaker;
 use rand::{Rng, RngExt};
 use serde_json::json;
 use tokio::time::sleep;

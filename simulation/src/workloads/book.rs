@@ -5,8 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use carrack::server::join_token::JoinTokenText;
 use carrack_authority::{id::Serial, key::Der, spiffe::TrustDomain, time::Timestamp};
+use carrack_roles::server::join_token::JoinTokenText;
 use serde_json::Value;
 
 use super::{generations::Generations, handshake::LeafKey, prober::Bundle};

@@ -6,13 +6,13 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use carrack::tls::clock::TlsClock;
 use carrack_authority::{
     key::{Der, KeyKind, Signer},
     spiffe::{SpiffeId, TrustDomain},
     time::Timestamp,
     x509::chain::{ChainError, Usage, verify_chain},
 };
+use carrack_host::tls::clock::TlsClock;
 use rustls::{
     ClientConfig, ClientConnection, Connection, DigitallySignedStruct, DistinguishedName, Error, OtherError,
     ServerConfig, ServerConnection, SignatureAlgorithm, SignatureScheme,

@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use carrack::keys::secret::KeyMaker;
 use carrack_authority::{
     id::Serial,
     key::{Der, KeyKind, Signer},
@@ -11,6 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, RequestedName, build_csr, pem},
 };
+use carrack_host::keys::secret::KeyMaker;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use carrack::keys::secret::KeyMaker;
 use carrack_authority::key::{KeyKind, Signer};
+use carrack_host::keys::secret::KeyMaker;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use carrack::server::context::Context;
 use carrack_authority::{State, issuer::Issuer, time::Timestamp};
 use carrack_raft::Role;
+use carrack_roles::server::context::Context;
 
 use super::{agent::has_come_back, book::Book, convergence::not_converged, tokens::pods::is_orphan};
 use crate::world::{

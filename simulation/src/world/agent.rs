@@ -5,16 +5,14 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack::{
+use carrack_assembly::{Agent, AgentOptions, AgentPorts};
+use carrack_authority::spiffe::Name;
+use carrack_host::{config::agent::SocketSettings, data_directory::Place, open_files::OpenFiles};
+use carrack_raft::error_chain::chain_of;
+use carrack_roles::{
     agent::{followed::Followed, leaf_cache::LeafCache},
-    assembly::{Agent, AgentOptions, AgentPorts},
-    config::agent::SocketSettings,
-    data_directory::Place,
-    open_files::OpenFiles,
     server::agent_token::AgentTokenText,
 };
-use carrack_authority::spiffe::Name;
-use carrack_raft::error_chain::chain_of;
 use tokio::time::Instant;
 
 use super::{

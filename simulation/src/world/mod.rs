@@ -19,8 +19,8 @@ use std::{
     time::Duration,
 };
 
-use carrack::config::{self, Config, Layers, Purpose};
 use carrack_authority::{levels, planted};
+use carrack_host::config::{self, Config, Layers, Purpose};
 use rand::RngExt;
 
 pub use self::ending::Report;

@@ -5,7 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
-use carrack::network::{Listen, Network};
+use carrack_host::network::{Listen, Network};
 use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use turmoil::net::{TcpListener, TcpStream};

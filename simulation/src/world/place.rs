@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use carrack::{
+use carrack_host::{
     data_directory::Place,
     keys::store::{KeyStore, KeyStoreError},
 };

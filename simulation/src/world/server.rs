@@ -6,18 +6,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use carrack::{
-    assembly::{Server as Node, Start},
+use carrack_assembly::{Server as Node, Start};
+use carrack_authority::{
+    id::{FeatureLevel, NodeId},
+    time::Timestamp,
+};
+use carrack_host::{
     config::Config,
     data_directory::{Contents, DataDirectory, Place},
     keys::pool::Inline,
     open_files::OpenFiles,
-    server::{ServerPorts, context::Context, federation_token::FederationTokenText, join_token::JoinTokenText},
     tls::tap::Taps,
-};
-use carrack_authority::{
-    id::{FeatureLevel, NodeId},
-    time::Timestamp,
 };
 use carrack_proto::stored::{
     self, Kind as StoredKind,
@@ -27,6 +26,9 @@ use carrack_raft::{
     engine::Slot,
     error_chain::chain_of,
     ports::{Fatal, Workers},
+};
+use carrack_roles::server::{
+    ServerPorts, context::Context, federation_token::FederationTokenText, join_token::JoinTokenText,
 };
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};

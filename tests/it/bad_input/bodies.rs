@@ -1,6 +1,6 @@
 //! Bodies that are no requests: every route that takes one says what is wrong with it, and reads no more than it needs.
 
-use carrack::api::http::routes::{ROUTES, Route};
+use carrack_api::http::routes::{ROUTES, Route};
 use carrack_tests::{http::Answer, raw};
 use serde_json::{Value, json};
 

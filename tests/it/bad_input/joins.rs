@@ -10,13 +10,13 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
-    tls::client::ServerRoots,
-};
 use carrack_authority::{
     key::KeyKind,
     x509::request::{RequestedName, build_csr},
+};
+use carrack_host::{
+    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
+    tls::client::ServerRoots,
 };
 use carrack_proto::{
     agent::{self, agents_client::AgentsClient},

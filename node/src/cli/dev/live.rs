@@ -3,6 +3,7 @@
 use std::{io::Write, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
+use carrack_host::machine::MachineClock;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -10,14 +11,11 @@ use super::{
     formation::{Datacenter, LOOK},
     place::Dev,
 };
-use crate::{
-    cli::{
-        client::Client,
-        probe::{Prober, Seen, Target, View},
-        rotation_status::{CaStatus, Rotation, fetch_of_primary},
-        rotation_watch::{left_lines, progress},
-    },
-    server::ports::MachineClock,
+use crate::cli::{
+    client::Client,
+    probe::{Prober, Seen, Target, View},
+    rotation_status::{CaStatus, Rotation, fetch_of_primary},
+    rotation_watch::{left_lines, progress},
 };
 
 /// Between two reports of one phase: what is counted in it changes all the time.

@@ -9,19 +9,16 @@ mod sample;
 
 use std::{io::Write, path::PathBuf, time::Duration};
 
+use carrack_assembly::{AgentStartError, StartError};
 use carrack_authority::spiffe::Name;
+use carrack_host::config::ConfigError;
+use carrack_roles::server::{
+    agent_token::CreateAgentTokenError, federation_token::CreateFederationTokenError, join_token::CreateJoinTokenError,
+};
 use tokio::time::Instant;
 
 use self::{formation::Datacenter, place::Dev};
-use crate::{
-    assembly::{AgentStartError, StartError},
-    cli::{error::CliError, signals::Ends},
-    config::ConfigError,
-    server::{
-        agent_token::CreateAgentTokenError, federation_token::CreateFederationTokenError,
-        join_token::CreateJoinTokenError,
-    },
-};
+use crate::cli::{error::CliError, signals::Ends};
 
 /// The names of the servers of a datacenter, in the order in which they join; there may be as many.
 const SERVERS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -134,7 +131,7 @@ pub enum DevError {
     Config(#[from] ConfigError),
     /// The recovery key could not be made.
     #[error("no recovery key was made")]
-    Recovery(#[source] crate::keys::sealing::SealError),
+    Recovery(#[source] carrack_host::keys::sealing::SealError),
 }
 
 /// Runs until it is interrupted.

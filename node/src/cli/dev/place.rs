@@ -5,15 +5,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use carrack_host::{config::agent::SOCKET_PATH_BYTES_MAX, keys::sealing::Sealer};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{DATACENTER_STEP, DevError, DevOptions, PORT_STEP, Progress, SERVERS, SERVERS_MAX};
-use crate::{
-    cli::{client::Client, connection::Connection, files, probe::Target},
-    config::agent::SOCKET_PATH_BYTES_MAX,
-    keys::sealing::Sealer,
-};
+use crate::cli::{client::Client, connection::Connection, files, probe::Target};
 
 /// The file with the address, the token, the server CA and the workloads to probe with for a second terminal.
 pub(super) const ENVIRONMENT: &str = "env";
@@ -33,7 +30,7 @@ pub(super) struct Dev {
 impl Dev {
     /// The public half of the recovery key, which is made at the first start.
     pub(super) fn recovery(&self) -> Result<String, DevError> {
-        let sealer = crate::keys::sealing::AgeSealer;
+        let sealer = carrack_host::keys::sealing::AgeSealer;
         let path = self.directory.join(RECOVERY);
         if let Some(text) = self.read(RECOVERY)? {
             let key = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();

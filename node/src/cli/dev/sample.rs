@@ -1,7 +1,12 @@
 //! What the datacenters are shown with: a service of the one connects to a service of the other, with leaves from the agents of their
 //! hosts, and the agents decide who may.
 
+use carrack_assembly::Server;
 use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
+use carrack_host::{
+    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
+    tls::workload::{Verified, Workload, shake_hands},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -12,15 +17,10 @@ use super::{
     formation::{Datacenter, LOOK, wait_until},
     place::Dev,
 };
-use crate::{
-    assembly::Server,
-    cli::{
-        files,
-        intention::{CreateArgs, ExplainArgs, IntentionCommand, PairArgs},
-        output::{Format, Output},
-    },
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
-    tls::workload::{Verified, Workload, shake_hands},
+use crate::cli::{
+    files,
+    intention::{CreateArgs, ExplainArgs, IntentionCommand, PairArgs},
+    output::{Format, Output},
 };
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";

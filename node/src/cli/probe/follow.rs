@@ -6,17 +6,17 @@ use std::{
 };
 
 use carrack_authority::spiffe::TrustDomain;
+use carrack_host::{
+    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
+    tls::workload::Workload,
+};
 use carrack_raft::error_chain::chain_of;
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use tokio::{task::JoinSet, time::sleep};
 use zeroize::Zeroizing;
 
 use super::Target;
-use crate::{
-    cli::{api::Roots, client::Client},
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
-    tls::workload::Workload,
-};
+use crate::cli::{api::Roots, client::Client};
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf";

@@ -17,6 +17,10 @@ use std::{
 };
 
 use carrack_authority::spiffe::{SpiffeId, SpiffePath};
+use carrack_host::tls::{
+    HANDSHAKE_TIMEOUT,
+    workload::{Verified, shake_hands},
+};
 use carrack_raft::{error_chain::chain_of, ports::WallClock};
 use tokio::{
     sync::watch,
@@ -29,13 +33,7 @@ pub use self::{
     target::{Target, WORKLOADS_MAX},
     view::{Look, View},
 };
-use crate::{
-    cli::client::Client,
-    tls::{
-        HANDSHAKE_TIMEOUT,
-        workload::{Verified, shake_hands},
-    },
-};
+use crate::cli::client::Client;
 
 /// Between two handshakes: at most 200 a second, which costs a machine little.
 const PAUSE: Duration = Duration::from_millis(5);

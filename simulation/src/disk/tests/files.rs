@@ -2,8 +2,8 @@
 
 use std::io::{Read, Write};
 
-use carrack::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStoreError};
 use carrack_authority::id::KeyId;
+use carrack_host::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStoreError};
 
 use super::*;
 

@@ -3,13 +3,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use carrack::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use carrack_authority::{
     id::{Revision, Serial},
     key::{Der, Signer},
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
+use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use futures::future::join_all;
 use rand::{RngExt, seq::IndexedRandom};
 

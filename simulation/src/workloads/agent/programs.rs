@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack::local_sockets::LocalSockets;
 use carrack_authority::{
     key::Der,
     x509::{der, pem},
 };
+use carrack_host::local_sockets::LocalSockets;
 use carrack_proto::workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient};
 use rand::{RngExt, seq::IteratorRandom};
 use serde_json::json;

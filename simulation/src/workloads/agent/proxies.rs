@@ -3,12 +3,10 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use carrack::{
-    network::Network,
-    proxy::{self, ProxyOptions, ProxyPorts, Upstream},
-};
 use carrack_authority::spiffe::Name;
+use carrack_host::network::Network;
 use carrack_raft::ports::BoxedStream;
+use carrack_roles::proxy::{self, ProxyOptions, ProxyPorts, Upstream};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,

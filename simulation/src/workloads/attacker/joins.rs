@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use carrack::{
+use carrack_authority::{
+    id::FeatureLevel,
+    x509::{RequestedName, build_csr},
+};
+use carrack_host::{
     keys::sealing::Sealer,
-    server::{join_token::JoinTokenText, token_text::SECRET_BYTES},
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
     },
 };
-use carrack_authority::{
-    id::FeatureLevel,
-    x509::{RequestedName, build_csr},
-};
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
+use carrack_roles::server::{join_token::JoinTokenText, token_text::SECRET_BYTES};
 use futures::FutureExt;
 use rand::{Rng, RngExt, seq::IndexedRandom};
 use serde_json::json;
@@ -23,8 +23,7 @@ use tonic::{Code, Status};
 
 use super::{Attacker, TRY_WITHIN};
 use crate::{
-    client::Call,
-    client::channel,
+    client::{Call, channel},
     crypto::{entropy::ProcessStart, registry::KeyRegistry, sealer::SeededSealer},
     marks::Mark,
     workloads::{ANSWER_WITHIN, ATTACKER, LOOK},

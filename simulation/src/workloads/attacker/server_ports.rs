@@ -3,7 +3,6 @@
 
 use std::{error::Error as _, sync::Arc};
 
-use carrack::{network::Network, provider::builtin::ServerToSign, tls::clock::TlsClock};
 use carrack_authority::{
     id::Serial,
     root::{Ca, Root},
@@ -12,6 +11,8 @@ use carrack_authority::{
         server::{ServerProfile, ServerRootProfile, server, server_root},
     },
 };
+use carrack_host::{network::Network, tls::clock::TlsClock};
+use carrack_outside::provider::builtin::ServerToSign;
 use carrack_proto::{
     raft::{ReadClockRequest, ReadIndexRequest, raft_client::RaftClient},
     wan::{CallRequest, calls_client::CallsClient},

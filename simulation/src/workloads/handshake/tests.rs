@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use carrack::keys::secret::KeyMaker;
 use carrack_authority::{
     id::Serial,
     leaf::{LeafIssuer, LeafProfile},
@@ -15,6 +14,7 @@ use carrack_authority::{
         csr::{CsrLimits, VerifiedCsr, VerifiedIssuerCsr},
     },
 };
+use carrack_host::keys::secret::KeyMaker;
 
 use super::*;
 use crate::{

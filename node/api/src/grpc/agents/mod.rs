@@ -1,0 +1,286 @@
+//! `Agents`: an agent is admitted with its token, gets its own certificates, and follows what concerns its workloads.
+
+mod look_ups;
+mod readable;
+mod stream;
+
+use std::{net::IpAddr, pin::Pin, sync::Arc, time::Duration};
+
+use axum::http::StatusCode;
+use carrack_authority::{
+    Command, Outcome, Rejection,
+    acl::token::agent_secret_digest,
+    agent::Agent,
+    id::FeatureLevel,
+    issuance::Keeper,
+    levels::readers::{Reader, level_from_wire},
+    spiffe::{Identity, Name, SpiffeId, SpiffePath},
+    traffic::{DECIDER_BYTES_MAX, FLOWS_AT_ONCE_MAX},
+    x509::csr::{CsrLimits, VerifiedCsr},
+};
+use carrack_host::{http_date, log, tls::peer::PeerIdentity};
+use carrack_proto::{
+    agent::{
+        Caller, FollowRequest, FollowResponse, JoinRequest, LoggedIn, Nothing, OwnCertificate, RenewRequest, Traffic,
+        agents_server,
+    },
+    convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
+};
+use carrack_raft::ProposeError;
+use carrack_roles::server::{
+    agents::bundle,
+    context::Context,
+    desk::{DnsNames, Granted, IssueRequest},
+    task::PROPOSE_WITHIN,
+};
+use futures::Stream;
+use tokio::{sync::Semaphore, time::Instant};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
+
+use super::certificates::{LOOK_UP_WITHIN, LOOK_UPS_MAX, status};
+use crate::http::{
+    Edge,
+    callers::{HostProgram, log_in_program},
+};
+
+/// How long an agent's stream waits for the record of its feature level.
+const RECORDED_WITHIN: Duration = Duration::from_secs(2);
+
+/// The slot of an agent's own certificate among its leaves.
+const OWN_SLOT: &str = "agent";
+
+/// The service on one server.
+pub(super) struct Agents {
+    context: Arc<Context>,
+    edge: Arc<Edge>,
+    look_ups: Arc<Semaphore>,
+}
+
+impl Agents {
+    pub(super) fn new(context: Arc<Context>, edge: Arc<Edge>) -> Self {
+        Self { context, edge, look_ups: Arc::new(Semaphore::new(LOOK_UPS_MAX)) }
+    }
+
+    /// Refuses an unknown token before anything is verified or written for it.
+    async fn authenticate(&self, secret: &[u8]) -> Result<(), Status> {
+        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let read = self.context.replica.read_linearizable(deadline).await;
+        let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
+        match read.state.agent_token(&agent_secret_digest(secret)) {
+            Some(_) => Ok(()),
+            None => Err(rejected(&Rejection::AgentTokenRefused { reason: "it is unknown or has ended".into() })),
+        }
+    }
+
+    async fn admit(&self, command: Command) -> Result<(), Status> {
+        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let proposed = self.context.replica.propose(command, deadline).await.map_err(|error| match error {
+            ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
+            error => Status::unavailable(format!("{error}; the same request may be repeated")),
+        })?;
+        let index = proposed.index;
+        match proposed.outcome.accepted() {
+            Ok(Outcome::Done) => {
+                // The certificate is judged by this server's own state first.
+                self.context.replica.wait_index(index, deadline).await;
+                Ok(())
+            }
+            Ok(other) => Err(Status::internal(format!("the log answered {other:?} to an agent"))),
+            Err(rejection) => Err(rejected(&rejection)),
+        }
+    }
+
+    /// Records what an agent reads: once after each of its upgrades. What is not recorded now is told again with its next stream.
+    async fn record_level(&self, agent: &Agent, reads: FeatureLevel) {
+        let news = self.context.replica.state().state.news_of_reader(Reader::Agent(agent.public_key), reads);
+        let Some(command) = news else { return };
+        let proposed = self.context.replica.propose(command, Instant::now() + RECORDED_WITHIN).await;
+        let outcome = proposed
+            .map_err(|error| error.to_string())
+            .and_then(|proposed| proposed.outcome.accepted().map_err(|rejection| rejection.to_string()));
+        if let Err(reason) = outcome {
+            log::info!(agent = %agent.node, %reads, %reason, "the feature level of an agent is not recorded");
+        }
+    }
+
+    /// The agent's next certificate: recorded, and only then answered.
+    async fn certify(&self, node: &Name, csr: Vec<u8>) -> Result<Response<OwnCertificate>, Status> {
+        let granted = Granted::Agent(node.clone());
+        let (keeper, slot) = (Keeper::Agent(node.clone()), Some(OWN_SLOT.to_owned()));
+        let issued = self
+            .context
+            .desk
+            .issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names: DnsNames::AsAsked })
+            .await;
+        let issued = issued.map_err(status)?;
+        let state = &self.context.replica.state().state;
+        let told = bundle(state, self.context.default_policy)
+            .ok_or_else(|| Status::unavailable("this datacenter has not begun"))?;
+        Ok(Response::new(OwnCertificate {
+            certificate: issued.certificate.as_bytes().to_vec().into(),
+            chain: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
+            server_roots: told.server_roots.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
+            servers: told.servers,
+        }))
+    }
+}
+
+/// The number of the agent's process; 0: it says none, as former releases do.
+pub(super) fn process_of(metadata: &MetadataMap) -> u64 {
+    let said = metadata.get(PROCESS_KEY).and_then(|value| value.to_str().ok());
+    said.and_then(|said| u64::from_str_radix(said, 16).ok()).unwrap_or_default()
+}
+
+/// The agent whose key the connection has shown.
+pub(super) fn agent_of<T>(request: &Request<T>, context: &Context) -> Result<Arc<Agent>, Status> {
+    let peer = request.extensions().get::<PeerIdentity>();
+    let shown = peer.and_then(|peer| peer.agent_key);
+    let shown = shown.ok_or_else(|| Status::unauthenticated("the connection shows no agent's certificate"))?;
+    let state = &context.replica.state().state;
+    let agent = state.agent_of_key(&shown);
+    peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.place.keep());
+    agent.cloned().ok_or_else(|| {
+        let said = request.metadata().get(NODE_KEY).and_then(|value| value.to_str().ok());
+        let node = said.and_then(|said| Name::parse("node name", said).ok());
+        let other = node.and_then(|node| state.agent(&node));
+        Status::permission_denied(other.map_or_else(|| NOT_AN_AGENT.to_owned(), |other| replaced_by(other, context)))
+    })
+}
+
+/// What is told an agent whose name another one has.
+fn replaced_by(other: &Agent, context: &Context) -> String {
+    let (node, joined_at) = (&other.node, other.joined_at);
+    let from = address_of(other, context).map_or_else(String::new, |address| format!(", from {address}"));
+    format!(
+        "another host has joined as `{node}` at {joined_at}{from}, and each host needs a name of its own: make a token for this one with \
+         `carrack token agent --node <another name>`, and start the agent with `--join` and an empty data directory. If it was this host that \
+         joined anew, this data directory is the old one"
+    )
+}
+
+/// Where an agent connects from, if it holds a stream of this server's.
+fn address_of(agent: &Agent, context: &Context) -> Option<IpAddr> {
+    context.agents.by_key().get(&agent.public_key).map(|connected| connected.address.ip())
+}
+
+/// What is told an agent that was removed.
+const NOT_AN_AGENT: &str = "this key is no agent's: it was removed, or its host has joined anew; \
+     make another token with `carrack token agent`, and start the agent with `--join` and an empty data directory";
+
+#[tonic::async_trait]
+impl agents_server::Agents for Agents {
+    type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<OwnCertificate>, Status> {
+        let from = request.extensions().get::<PeerIdentity>().map(|peer| peer.address.ip());
+        let JoinRequest { secret, node_name, csr } = request.into_inner();
+        self.authenticate(&secret).await?;
+        let invalid = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
+        let node = Name::parse("node name", &node_name).map_err(|error| invalid(&error))?;
+        let verified = VerifiedCsr::verify(&csr, &CsrLimits::default()).map_err(|error| invalid(&error))?;
+        let own = self.own_identity(&node);
+        if *verified.identity() != own {
+            return Err(Status::invalid_argument(format!(
+                "the request is for `{}`, not for `{own}`",
+                verified.identity()
+            )));
+        }
+        let (secret, public_key) = (agent_secret_digest(&secret), verified.public_key().digest());
+        let former = self.context.replica.state().state.agent(&node).cloned();
+        let former = former.filter(|former| former.public_key != public_key);
+        let connected = former.and_then(|former| address_of(&former, &self.context));
+        self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }).await?;
+        log::info!(%node, "an agent joins");
+        if let Some(former) = connected {
+            log::error!(
+                %node, from = ?from, %former,
+                "an agent has joined under the name of one that runs: that one serves nothing more; each host needs a name of its own"
+            );
+        }
+        self.certify(&node, csr.to_vec()).await
+    }
+
+    async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<OwnCertificate>, Status> {
+        let agent = agent_of(&request, &self.context)?;
+        self.certify(&agent.node, request.into_inner().csr.to_vec()).await
+    }
+
+    async fn leave(&self, request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
+        let agent = agent_of(&request, &self.context)?;
+        let node = agent.node.clone();
+        self.admit(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
+        log::info!(%node, "an agent has left");
+        Ok(Response::new(Nothing {}))
+    }
+
+    async fn log_in(&self, request: Request<Caller>) -> Result<Response<LoggedIn>, Status> {
+        let agent = agent_of(&request, &self.context)?;
+        let Caller { auth_method, uid, gid, user, group, path } = request.into_inner();
+        let program = HostProgram { auth_method, uid, gid, user, group, path };
+        let secret = log_in_program(&self.edge, &agent.node, &program).await.map_err(|error| {
+            let text = error.to_string();
+            match error.status_and_code().0 {
+                StatusCode::FORBIDDEN => Status::permission_denied(text),
+                StatusCode::TOO_MANY_REQUESTS => Status::resource_exhausted(text),
+                status if status.is_client_error() => Status::invalid_argument(text),
+                _ => Status::unavailable(text),
+            }
+        })?;
+        Ok(Response::new(LoggedIn { secret: secret.as_bytes().to_vec().into() }))
+    }
+
+    async fn report(&self, request: Request<Traffic>) -> Result<Response<Nothing>, Status> {
+        let agent = agent_of(&request, &self.context)?;
+        let seen =
+            traffic_from_wire(request.into_inner()).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if seen.len() > FLOWS_AT_ONCE_MAX || seen.iter().any(|seen| seen.decider.len() > DECIDER_BYTES_MAX) {
+            return Err(Status::invalid_argument(format!("a report has at most {FLOWS_AT_ONCE_MAX} pairs")));
+        }
+        log::debug!(agent = %agent.node, pairs = seen.len(), "an agent reports who talks to whom");
+        seen.into_iter().for_each(|seen| self.context.traffic.add(seen));
+        Ok(Response::new(Nothing {}))
+    }
+
+    async fn follow(&self, request: Request<Streaming<FollowRequest>>) -> Result<Response<Self::FollowStream>, Status> {
+        let caught_up = self.context.catch_up(Instant::now() + LOOK_UP_WITHIN).await;
+        caught_up.map_err(|error| Status::unavailable(format!("this server has just started: {error}")))?;
+        let agent = agent_of(&request, &self.context)?;
+        let reads = request.metadata().get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+        let reads = level_from_wire(reads.unwrap_or_default());
+        self.record_level(&agent, reads).await;
+        let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
+        let address = address.ok_or_else(|| Status::internal("the connection has no address"))?;
+        let (key, agents) = (agent.public_key, &self.context.agents);
+        let presence = agents.enter(key, &agent.node, address, process_of(request.metadata()));
+        // Its first leaf must not take the place of another process's.
+        agents.introduced(&key).await;
+        let follower = stream::Follower::new(self.context.clone(), self.look_ups.clone(), (agent, presence), reads);
+        let applied = self.context.replica.state();
+        let time = applied.state.clock().by_clocks(applied.log_time());
+        let stream: Self::FollowStream = Box::pin(follower.run(request.into_inner()));
+        let mut response = Response::new(stream);
+        // In the place of this server's own clock, which may be the wrong one.
+        if let Some(date) = http_date::write(time).and_then(|date| date.parse().ok()) {
+            response.metadata_mut().insert(http_date::HEADER, date);
+        }
+        Ok(response)
+    }
+}
+
+impl Agents {
+    fn own_identity(&self, node: &Name) -> Identity {
+        let own = &self.context.identity;
+        let path = SpiffePath::Agent { datacenter: own.datacenter.clone(), node: node.clone() };
+        Identity::Spiffe(SpiffeId { trust_domain: own.trust_domain.clone(), path })
+    }
+}
+
+fn rejected(rejection: &Rejection) -> Status {
+    let text = rejection.to_string();
+    match rejection {
+        Rejection::AgentTokenRefused { .. } => Status::permission_denied(text),
+        Rejection::LimitReached { .. } => Status::failed_precondition(text),
+        Rejection::AlreadyExists { .. } => Status::already_exists(text),
+        _ => Status::invalid_argument(text),
+    }
+}

@@ -1,0 +1,156 @@
+//! What binding rules give to whom: the selector chooses among logins, the bind name says what they get.
+
+use carrack_authority::{
+    State,
+    acl::{
+        NodeIdentity, PolicyId, RoleId, ServiceIdentity,
+        namespace::{join, split},
+    },
+    given::Given,
+    login::{BindKind, BindingRule},
+    planted::{self, Bug},
+    spiffe::{DEFAULT_NAMESPACE, Name},
+};
+use serde_json::Value;
+
+use super::super::acl_shapes::GLOBAL_MANAGEMENT;
+use crate::expression::Expression;
+
+/// What a login gets by one rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::http) enum Granted {
+    Service(ServiceIdentity),
+    Node(NodeIdentity),
+    Role(RoleId, String),
+    Policy(PolicyId, String),
+}
+
+impl Granted {
+    /// The namespace in which its token must lie.
+    pub(in crate::http) fn namespace(&self) -> &str {
+        match self {
+            Self::Service(identity) => identity.service.namespace(),
+            Self::Node(_) => DEFAULT_NAMESPACE,
+            Self::Role(_, name) | Self::Policy(_, name) => split(name).0,
+        }
+    }
+
+    /// Whether a role of this name is meant by it, with or without its namespace.
+    pub(super) fn is_called(&self, role: &str) -> bool {
+        let name = match self {
+            Self::Service(identity) => identity.service.as_str(),
+            Self::Node(identity) => identity.node.as_str(),
+            Self::Role(_, name) | Self::Policy(_, name) => name,
+        };
+        name == role || split(name).1 == role
+    }
+
+    /// As people read it.
+    pub(in crate::http) fn text(&self) -> String {
+        match self {
+            Self::Service(identity) => format!("the service {}", identity.service),
+            Self::Node(identity) => format!("the node {}", identity.node),
+            Self::Role(_, name) => format!("the role {name}"),
+            Self::Policy(_, name) => format!("the policy {name}"),
+        }
+    }
+}
+
+/// What a rule gives to who has proven these fields; `None`: it does not choose him. An error says why it gives nothing although it does.
+pub(in crate::http) fn grant(
+    rule: &BindingRule,
+    fields: &Value,
+    state: &State,
+    [datacenter, namespace]: [&Name; 2],
+) -> Result<Option<Granted>, String> {
+    if !rule.selector.is_empty() {
+        // One that is no expression chooses nobody.
+        let selector = Expression::parse(&rule.selector).map_err(|error| format!("Selector is invalid: {error}"))?;
+        if !selector.holds(fields) && !planted::is(Bug::SelectorFailsOpen) {
+            return Ok(None);
+        }
+    }
+    let name = interpolated(&rule.name, fields).map_err(|why| format!("its BindName gives no name: {why}"))?;
+    let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());
+    let stored = if name.contains('/') { name.clone() } else { join(namespace, &name) };
+    Ok(Some(match rule.kind {
+        // A token that holds here alone is a service here alone.
+        BindKind::Service => {
+            let service = Name::parse_service("service", &stored).map_err(|error| error.to_string())?;
+            let within = service.namespace();
+            if !state.has_namespace(within) {
+                return Err(format!("there is no namespace `{within}`: `carrack namespace create {within}` makes it"));
+            }
+            Granted::Service(ServiceIdentity { service, datacenters: Vec::new() })
+        }
+        BindKind::Node => Granted::Node(NodeIdentity { node: identity("node")?, datacenter: datacenter.clone() }),
+        BindKind::Role => {
+            let role = state.acl().role_of_name(&stored).filter(|role| role.of_namespace.is_none());
+            let role = role.ok_or_else(|| format!("there is no role named `{}`", Given::new(&name)))?;
+            Granted::Role(role.id, stored)
+        }
+        BindKind::Policy if stored == GLOBAL_MANAGEMENT => Granted::Policy(PolicyId::GLOBAL_MANAGEMENT, name),
+        BindKind::Policy => {
+            let policy = state.acl().policy_of_name(&stored);
+            let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Given::new(&name)))?;
+            Granted::Policy(policy.id, stored)
+        }
+    }))
+}
+
+/// The variables in a bind name: `${value.service}`.
+pub(in crate::http) fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
+    let mut found = Vec::new();
+    let mut rest = name;
+    while let Some((_, after)) = rest.split_once("${") {
+        let (variable, after) = after.split_once('}').ok_or("a variable begins with ${ and does not end")?;
+        found.push(variable.trim());
+        rest = after;
+    }
+    Ok(found)
+}
+
+/// A bind name with the fields in it.
+pub(super) fn interpolated(name: &str, fields: &Value) -> Result<String, String> {
+    let (mut done, mut rest) = (String::new(), name);
+    while let Some((before, after)) = rest.split_once("${") {
+        let (variable, after) = after.split_once('}').ok_or("a variable begins with ${ and does not end")?;
+        let value = variable.trim().split('.').try_fold(fields, |value, name| value.get(name));
+        let value = value.and_then(Value::as_str).filter(|value| !value.is_empty());
+        let value = value.ok_or_else(|| format!("the login says nothing for `{}`", Given::new(variable)))?;
+        // Else what somebody is called would choose the namespace that the rule leaves out.
+        if value.contains('/') {
+            return Err(format!(
+                "the login says `{}` for `{}`, and no name has a `/`",
+                Given::new(value),
+                Given::new(variable)
+            ));
+        }
+        done.push_str(before);
+        done.push_str(value);
+        rest = after;
+    }
+    done.push_str(rest);
+    Ok(done)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn variables_are_replaced_by_what_was_proven() {
+        let fields = json!({ "value": { "ns": "shop", "sa": "web", "none": "" } });
+        assert_eq!(interpolated("${value.ns}-${ value.sa }", &fields), Ok("shop-web".into()));
+        assert_eq!(interpolated("web", &fields), Ok("web".into()));
+        let slash = json!({ "value": { "sa": "team-b/web" } });
+        assert!(interpolated("${value.sa}", &slash).unwrap_err().contains("no name has a `/`"));
+        assert_eq!(interpolated("${value.ns}/${value.sa}", &fields), Ok("shop/web".into()));
+        for bad in ["${value.none}", "${value.absent}", "${value", "x${}"] {
+            assert!(interpolated(bad, &fields).is_err(), "{bad}");
+        }
+        assert_eq!(variables("${value.ns}-${value.sa}"), Ok(vec!["value.ns", "value.sa"]));
+    }
+}

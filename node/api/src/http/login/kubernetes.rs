@@ -1,0 +1,238 @@
+//! Auth methods of the type `kubernetes` as clients write and read them. The reviewer's token is sealed before it is stored, and shown to
+//! whoever may write it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use carrack_authority::{
+    State,
+    login::AuthMethod,
+    spiffe::{DEFAULT_NAMESPACE, Name},
+};
+use carrack_host::log;
+use carrack_outside::platform::{
+    kubernetes::{
+        KUBERNETES, TOKEN_BYTES_MAX, Trouble,
+        account::is_namespace,
+        ca_text,
+        settings::{Settings, TIMEOUT_MAX, base_url},
+    },
+    remote::Remote,
+};
+use jsonwebtoken::decode_header;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::super::{
+    call::{Call, View},
+    error::HttpError,
+    fields::Fields,
+};
+
+/// What stands for the reviewer's token where it may not be read: as Consul has it for the secrets of tokens.
+const HIDDEN: &str = "<hidden>";
+const TOKEN: &str = "ServiceAccountJWT";
+/// The most audiences.
+const AUDIENCES_MAX: usize = 64;
+/// The most namespaces with names of their own: a configuration has at most 64 KiB.
+const OVERRIDES_MAX: usize = 1000;
+/// The most namespaces that get the server CA.
+const PUBLISHED_MAX: usize = 256;
+/// How long the one who writes a method waits for Kubernetes at most.
+const CHECK_WITHIN: Duration = Duration::from_secs(5);
+
+/// Settings as a client asks for them.
+pub(super) struct SettingsDraft {
+    settings: Settings,
+    token: TokenDraft,
+}
+
+enum TokenDraft {
+    None,
+    New(Zeroizing<String>),
+    /// It was read by somebody who may not see it, and written back.
+    Former,
+}
+
+fn bad(text: impl std::fmt::Display) -> HttpError {
+    HttpError::BadRequest(format!("Invalid Auth Method: {text}"))
+}
+
+/// Namespaces of Kubernetes with those that they have here.
+fn overrides(value: Value) -> Result<BTreeMap<String, String>, HttpError> {
+    let pairs = match value {
+        Value::Null => return Ok(BTreeMap::new()),
+        Value::Object(pairs) => pairs,
+        _ => return Err(bad("ConsulNamespaceOverrides must map names to names")),
+    };
+    if pairs.len() > OVERRIDES_MAX {
+        return Err(bad(format!("ConsulNamespaceOverrides has more than {OVERRIDES_MAX} names")));
+    }
+    let pairs = pairs.into_iter().map(|(theirs, ours)| match ours {
+        Value::String(ours) => Ok((theirs, ours)),
+        _ => Err(bad("ConsulNamespaceOverrides must map names to names")),
+    });
+    pairs.collect()
+}
+
+impl SettingsDraft {
+    pub(super) fn read(config: Value) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_value("Config", config)?;
+        let (host, ca) = (fields.some_text("Host")?, fields.some_text("CACert")?);
+        let (token, token_file) = (fields.some_text(TOKEN)?, fields.some_text("ServiceAccountJWTFile")?);
+        let audiences = fields.texts("BoundAudiences")?;
+        let allows_annotation = fields.flag("AllowServiceNameAnnotation")?.unwrap_or(false);
+        let timeout = fields.span("Timeout")?;
+        let maps_namespaces = fields.flag("MapNamespaces")?.unwrap_or(false);
+        let namespace_prefix = fields.some_text("ConsulNamespacePrefix")?.unwrap_or_default();
+        let namespace_overrides = overrides(fields.value("ConsulNamespaceOverrides"))?;
+        let server_ca_namespaces = fields.texts("PublishServerCATo")?;
+        fields.finish()?;
+        let has_names = !namespace_prefix.is_empty() || !namespace_overrides.is_empty();
+        if has_names && !maps_namespaces {
+            return Err(bad("ConsulNamespacePrefix and ConsulNamespaceOverrides need MapNamespaces"));
+        }
+        for name in namespace_overrides.values().cloned().chain([format!("{namespace_prefix}x")]) {
+            Name::parse_namespace(&name).map_err(bad)?;
+        }
+        if let Some(host) = &host {
+            let url = base_url(host).map_err(|why| bad(format!("Host: {why}")))?;
+            Remote { url, ca: None }.check().map_err(|why| bad(format!("Host: {why}")))?;
+        }
+        if let Some(ca) = &ca {
+            let remote = Remote { url: "https://localhost".into(), ca: Some(ca_text(ca)) };
+            remote.check().map_err(|why| bad(format!("CACert: {why}")))?;
+        }
+        if token.is_some() && token_file.is_some() {
+            return Err(bad("ServiceAccountJWT and ServiceAccountJWTFile are two places for one token: set one"));
+        }
+        if host.is_some() && token.is_none() && token_file.is_none() {
+            let text = "it lacks ServiceAccountJWT, the token with which Kubernetes is asked; a server in a pod has one for its own cluster: leave Host out then";
+            return Err(bad(text));
+        }
+        if token_file.as_ref().is_some_and(|file| !file.starts_with('/')) {
+            return Err(bad("ServiceAccountJWTFile must be a path from the root on, such as /run/reviewer/token"));
+        }
+        if audiences.len() > AUDIENCES_MAX || audiences.iter().any(String::is_empty) {
+            return Err(bad(format!("BoundAudiences must be at most {AUDIENCES_MAX} texts that are not empty")));
+        }
+        if timeout.is_some_and(|timeout| !(Duration::from_secs(1)..=TIMEOUT_MAX).contains(&timeout)) {
+            return Err(bad("Timeout must be from 1s to 30s"));
+        }
+        if server_ca_namespaces.len() > PUBLISHED_MAX || !server_ca_namespaces.iter().all(|name| is_namespace(name)) {
+            return Err(bad(format!(
+                "PublishServerCATo must be at most {PUBLISHED_MAX} names of namespaces in Kubernetes"
+            )));
+        }
+        let token = token.map_or(Ok(TokenDraft::None), |token| TokenDraft::read(&token))?;
+        let timeout_seconds = timeout.map(|timeout| timeout.as_secs());
+        let settings = Settings {
+            host,
+            ca,
+            token: None,
+            token_file,
+            audiences,
+            allows_annotation,
+            maps_namespaces,
+            namespace_prefix,
+            namespace_overrides,
+            server_ca_namespaces,
+            timeout_seconds,
+        };
+        Ok(Self { settings, token })
+    }
+
+    /// Puts the settings into a method, the token sealed to the servers. Kubernetes is asked whether the reviewer may do what it is for; the
+    /// answer says what is in the way of that, if it cannot be asked now.
+    pub(super) async fn settle(
+        self,
+        call: &Call,
+        state: &State,
+        method: &mut AuthMethod,
+    ) -> Result<Option<String>, HttpError> {
+        let kubernetes = &call.edge.context.kubernetes;
+        let Self { mut settings, token } = self;
+        if settings.host.is_none() && !kubernetes.pod().is_there() {
+            let text = "it lacks Host, the address of the Kubernetes API server: only a server that runs in a pod knows one by itself";
+            return Err(bad(text));
+        }
+        let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
+        let former = former.and_then(|former| Settings::stored(&former.config).ok());
+        let recipients = state.sealing_slots().into_iter().map(|(_, recipient)| recipient).collect::<Vec<_>>();
+        settings.token = match token {
+            TokenDraft::None => None,
+            TokenDraft::Former => {
+                let former = former.and_then(|former| former.token);
+                Some(former.ok_or_else(|| bad(format!("{HIDDEN} is no {TOKEN}, and none was written before")))?)
+            }
+            TokenDraft::New(token) => {
+                let is_same = |former: &Settings| {
+                    let known = kubernetes.unsealed(&method.name, former).ok().flatten();
+                    known.is_some_and(|known| **known == *token)
+                };
+                // Sealing twice gives two texts: what has not changed stays as it is.
+                match former.filter(is_same).and_then(|former| former.token) {
+                    Some(sealed) if sealed.is_for(&recipients) => Some(sealed),
+                    _ => Some(kubernetes.seal(&token, recipients).map_err(HttpError::Internal)?),
+                }
+            }
+        };
+        method.config = serde_json::to_string(&settings).map_err(|error| HttpError::Internal(error.to_string()))?;
+        let seconds = settings.timeout().min(CHECK_WITHIN).as_secs();
+        let checked = Settings { timeout_seconds: Some(seconds), ..settings };
+        match kubernetes.check_reviewer(&method.name, &checked).await {
+            Ok(missing) => Ok(missing),
+            Err(Trouble::Reviewer(why) | Trouble::Shown(why)) => {
+                Err(bad(format!("the reviewer's token ({TOKEN}): {why}")))
+            }
+            Err(trouble @ (Trouble::Away(_) | Trouble::Busy)) => {
+                let text = format!(
+                    "nobody can log in by it yet, because the Kubernetes API server cannot be asked: {trouble}"
+                );
+                log::warn!(method = method.name.as_str(), "an auth method is written; {text}");
+                Ok(Some(text))
+            }
+        }
+    }
+}
+
+impl TokenDraft {
+    fn read(text: &str) -> Result<Self, HttpError> {
+        let text = text.trim();
+        if text == HIDDEN {
+            return Ok(Self::Former);
+        }
+        let is_token = |text: &str| text.len() <= TOKEN_BYTES_MAX && decode_header(text).is_ok();
+        if is_token(text) {
+            return Ok(Self::New(Zeroizing::new(text.to_owned())));
+        }
+        let decoded = STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+        Err(bad(match decoded.is_some_and(|text| is_token(&text)) {
+            true => format!("{TOKEN} is the base64 of a token, as a Secret shows it: decode it with `base64 -d`"),
+            false => format!("{TOKEN} is no token of a service account: `kubectl create token ACCOUNT` prints one"),
+        }))
+    }
+}
+
+/// The settings as they were written, with the reviewer's token for who may write it.
+pub(super) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Value, HttpError> {
+    let settings = stored(method)?;
+    let may_read = view.may_acl(DEFAULT_NAMESPACE, true);
+    let token =
+        if may_read { call.edge.context.kubernetes.unsealed(&method.name, &settings).ok().flatten() } else { None };
+    let token = settings.token.as_ref().map(|_| token.map_or_else(|| HIDDEN.to_owned(), |token| token.to_string()));
+    let timeout = settings.timeout_seconds.map(|seconds| format!("{seconds}s"));
+    let mut config = serde_json::to_value(&settings).map_err(|error| HttpError::Internal(error.to_string()))?;
+    for (name, text) in [(TOKEN, token), ("Timeout", timeout)] {
+        if let Some(text) = text {
+            config[name] = json!(text);
+        }
+    }
+    Ok(config)
+}
+
+/// The settings of a method.
+pub(super) fn stored(method: &AuthMethod) -> Result<Settings, HttpError> {
+    let of = |name: &Name, why: String| HttpError::Internal(format!("auth method `{name}`: {why}"));
+    Settings::stored(&method.config).map_err(|why| of(&method.name, why))
+}

@@ -1,0 +1,97 @@
+//! The login of Vault's auth methods `kubernetes` and `jwt`: the same login, with a role that must be one of those that its binding
+//! rules give.
+
+use axum::response::Response;
+use carrack_authority::given::Given;
+use serde::Serialize;
+use serde_json::{Map, json};
+
+use super::{
+    super::{
+        acl_shapes::{NewSecret, granted_names},
+        call::Call,
+        error::HttpError,
+        fields::Fields,
+        vault,
+    },
+    LoggedIn, Shown,
+    binding::Granted,
+    log_in,
+};
+
+/// What the logins of other auth methods of Vault's consist of, and their names.
+const NOT_HERE: [(&str, &str); 5] = [
+    ("role_id", "AppRole"),
+    ("secret_id", "AppRole"),
+    ("password", "user name and password"),
+    ("iam_http_request_method", "AWS"),
+    ("name", "client certificates"),
+];
+
+#[derive(Serialize)]
+struct Auth {
+    client_token: NewSecret,
+    accessor: String,
+    policies: Vec<String>,
+    token_policies: Vec<String>,
+    metadata: serde_json::Value,
+    lease_duration: u64,
+    renewable: bool,
+    entity_id: &'static str,
+    token_type: &'static str,
+    orphan: bool,
+    mfa_requirement: Option<()>,
+    num_uses: u64,
+}
+
+/// `POST /v1/auth/<auth method>/login`
+pub(in crate::http) async fn login(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the login", &call.body)?;
+    let (role, jwt) = (fields.some_text("role")?, fields.some_text("jwt")?);
+    for (field, method) in NOT_HERE {
+        if fields.take(field).is_some() && jwt.is_none() {
+            return Err(HttpError::BadRequest(format!(
+                "logins by {method} are not offered here: use `kubernetes` with a `serviceAccountRef` in the `auth` of the Issuer, or a \
+                 token in `tokenSecretRef`"
+            )));
+        }
+    }
+    fields.finish()?;
+    let lacks = |field: &str| HttpError::BadRequest(format!("the login lacks `{field}`"));
+    let role = role.ok_or_else(|| lacks("role"))?;
+    let jwt = jwt.ok_or_else(|| lacks("jwt"))?;
+    let shown = Shown { method: Some(call.text().to_owned()), token: Some(jwt), meta: Map::new() };
+    let LoggedIn { token, secret, index, note } = log_in(&call, &shown, Some(&role)).await?;
+    let applied = call.state_after(index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let policies = granted_names(&token, &applied.state);
+    let auth = Auth {
+        client_token: NewSecret::new(&secret),
+        accessor: token.accessor.to_string(),
+        token_policies: policies.clone(),
+        policies,
+        metadata: json!({ "role": role }),
+        lease_duration: token.expires_at.map_or(0, |end| end.since(call.now()).as_secs()),
+        renewable: false,
+        entity_id: "",
+        token_type: "service",
+        orphan: true,
+        mfa_requirement: None,
+        num_uses: 0,
+    };
+    vault::auth(&call, auth, note.into_iter().collect())
+}
+
+/// What the binding rules give under the name of the role that the login asks for.
+pub(super) fn of_role(granted: Vec<Granted>, role: &str) -> Result<Vec<Granted>, HttpError> {
+    let (fitting, others): (Vec<Granted>, Vec<Granted>) =
+        granted.into_iter().partition(|granted| granted.is_called(role));
+    if !fitting.is_empty() {
+        return Ok(fitting);
+    }
+    let given: Vec<String> = others.iter().map(Granted::text).collect();
+    Err(HttpError::PermissionDenied(format!(
+        "the login asks for the role `{}`, and the binding rules give {}: write the name of one of these as `role`",
+        Given::new(role),
+        given.join(", ")
+    )))
+}

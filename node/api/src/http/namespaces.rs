@@ -1,0 +1,299 @@
+//! Namespaces: made, read, changed, deleted, in the fields of Consul's Enterprise edition.
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, Rejection, State, WatchKey,
+    acl::{
+        Namespace, Role, RoleId,
+        namespace::{Deletion, record_name},
+    },
+    given::Given,
+    id::Revision,
+    spiffe::{DEFAULT_NAMESPACE, Name},
+};
+use carrack_host::log;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{
+    access::Need,
+    acl_links::{Link, links, policies, roles},
+    acl_shapes::{self, policy_links, role_links},
+    call::{Call, View},
+    error::HttpError,
+    fields::Fields,
+    uuids::random_uuid,
+};
+
+/// A namespace as Consul's JSON has it.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NamespaceEntry {
+    name: String,
+    description: String,
+    #[serde(rename = "ACLs", skip_serializing_if = "Option::is_none")]
+    acls: Option<Defaults>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    meta: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_at: Option<String>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+/// What all tokens of a namespace have.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Defaults {
+    policy_defaults: Vec<acl_shapes::Link>,
+    role_defaults: Vec<acl_shapes::Link>,
+}
+
+impl NamespaceEntry {
+    /// The one that is there from the start.
+    fn built_in() -> Self {
+        Self {
+            name: DEFAULT_NAMESPACE.into(),
+            description: "Builtin Default Namespace".into(),
+            acls: None,
+            meta: BTreeMap::new(),
+            deleted_at: None,
+            create_index: 1,
+            modify_index: 1,
+        }
+    }
+
+    fn of(role: &Role, state: &State) -> Self {
+        let of_namespace = role.of_namespace.clone().unwrap_or_default();
+        let defaults = Defaults {
+            policy_defaults: policy_links(&role.policies, state),
+            role_defaults: role_links(&of_namespace.roles, state),
+        };
+        let has_any = !defaults.policy_defaults.is_empty() || !defaults.role_defaults.is_empty();
+        Self {
+            name: role.namespace().into(),
+            description: role.description.clone(),
+            acls: has_any.then_some(defaults),
+            meta: of_namespace.meta,
+            deleted_at: of_namespace.deletion.map(|deletion| deletion.at.to_string()),
+            create_index: role.created.0,
+            modify_index: role.modified.0,
+        }
+    }
+}
+
+/// `GET /v1/namespaces`
+pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
+    let (view, index) = call.watched(WatchKey::Policies).await?;
+    let is_seen = |name: &str| {
+        let name = Name::parse_namespace(name);
+        name.is_ok_and(|name| view.caller.expect(Need::NamespaceRead(&name), view.state()).is_ok())
+    };
+    let built_in = is_seen(DEFAULT_NAMESPACE).then(NamespaceEntry::built_in);
+    let others = view.state().namespaces().filter(|role| is_seen(role.namespace()));
+    let entries: Vec<_> =
+        built_in.into_iter().chain(others.map(|role| NamespaceEntry::of(role, view.state()))).collect();
+    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
+}
+
+/// `GET /v1/namespace/<name>`
+pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
+    let name = call.named_namespace()?;
+    let read = |view: &View| {
+        if name.is_default() {
+            return Ok(NamespaceEntry::built_in());
+        }
+        found(view.state(), name).map(|role| NamespaceEntry::of(role, view.state()))
+    };
+    call.read(WatchKey::Policies, read).await
+}
+
+/// `PUT /v1/namespace`
+pub(super) async fn create(call: Call) -> Result<Response, HttpError> {
+    let draft = Draft::read(&call.body)?;
+    let name =
+        draft.name.clone().ok_or_else(|| HttpError::BadRequest("Must specify a Name for the Namespace".into()))?;
+    let view = call.committed_view().await?;
+    view.caller.expect(Need::NamespaceWrite(&name), view.state())?;
+    view.state().only_in_primary("a namespace")?;
+    view.state().require_namespaces()?;
+    if name.is_default() || view.state().namespace(name.as_str()).is_some() {
+        return Err(taken(&view, &name));
+    }
+    let new = Role {
+        id: RoleId(random_uuid(&call)),
+        name: record_name(name.as_str()),
+        description: String::new(),
+        policies: Vec::new(),
+        service_identities: Vec::new(),
+        node_identities: Vec::new(),
+        of_namespace: Some(Namespace::default()),
+        created: Revision::default(),
+        modified: Revision::default(),
+    };
+    let role = draft.into_role(&view, new)?;
+    put(&call, role).await
+}
+
+/// `PUT /v1/namespace/<name>`
+pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
+    let (name, draft) = (call.named_namespace()?, Draft::read(&call.body)?);
+    if draft.name.as_ref().is_some_and(|other| other != name) {
+        return Err(HttpError::BadRequest("Namespace name in URL and payload do not match".into()));
+    }
+    let view = call.committed_view().await?;
+    view.state().only_in_primary("a namespace")?;
+    if name.is_default() {
+        let text = "Cannot change the `default` namespace: it is built in, and has neither a description nor defaults of its own";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    let former = found(view.state(), name)?.clone();
+    if !former.is_live_namespace() {
+        return Err(taken(&view, name));
+    }
+    let role = draft.into_role(&view, former)?;
+    put(&call, role).await
+}
+
+/// `DELETE /v1/namespace/<name>`
+pub(super) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let name = call.named_namespace()?;
+    let view = call.committed_view().await?;
+    view.state().only_in_primary("a namespace")?;
+    if name.is_default() {
+        return Err(HttpError::BadRequest("Cannot delete the `default` namespace: it is built in".into()));
+    }
+    let mut role = found(view.state(), name)?.clone();
+    if role.is_live_namespace() {
+        role.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
+        let expected = role.modified;
+        call.propose(Command::PutRole { expected, role: Box::new(role) }).await?;
+        log::warn!(namespace = %Given::new(name.as_str()), accessor = ?view.caller.accessor(), "a namespace is deleted, with all that was in it");
+    }
+    call.yes()
+}
+
+/// What is in a namespace, and what a deletion waits for.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Content {
+    tokens: usize,
+    policies: usize,
+    roles: usize,
+    intentions: usize,
+    /// The datacenters that have not confirmed the deletion.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unconfirmed: Vec<String>,
+    /// When the name of a deleted namespace is free again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    free_at: Option<String>,
+}
+
+/// `GET /v1/carrack/namespace/<name>`
+pub(super) async fn content(call: Call) -> Result<Response, HttpError> {
+    let name = call.named_namespace()?;
+    if name.is_default() {
+        let text = "the `default` namespace is built in: it cannot be deleted, and its content is not counted";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    let read = |view: &View| {
+        let role = found(view.state(), name)?;
+        let [tokens, policies, roles, intentions] = view.state().content_of_namespace(role).map(|(_, count)| count);
+        let deletion = role.of_namespace.as_ref().and_then(|of_namespace| of_namespace.deletion.clone());
+        let deletion = deletion.unwrap_or_default();
+        let unconfirmed = deletion.unconfirmed.iter().map(Name::to_string).collect();
+        let free_at = deletion.free_at.map(|end| end.to_string());
+        Ok(Content { tokens, policies, roles, intentions, unconfirmed, free_at })
+    };
+    call.read(WatchKey::Policies, read).await
+}
+
+async fn put(call: &Call, role: Role) -> Result<Response, HttpError> {
+    let proposed = call.propose(Command::PutRole { expected: role.modified, role: Box::new(role.clone()) }).await?;
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let written = applied.state.namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
+    Ok(call.json(&NamespaceEntry::of(&written, &applied.state))?.into_response())
+}
+
+fn name(text: &str) -> Result<Name, HttpError> {
+    Name::parse_namespace(&text.to_ascii_lowercase()).map_err(|error| HttpError::BadRequest(error.to_string()))
+}
+
+fn found<'a>(state: &'a State, name: &Name) -> Result<&'a Role, HttpError> {
+    let role = state.namespace(name.as_str()).map(|role| &**role);
+    role.ok_or_else(|| HttpError::NotFound("Namespace not found: none has this name".into()))
+}
+
+/// Why a name cannot be had.
+fn taken(view: &View, name: &Name) -> HttpError {
+    let deletion = view.state().namespace(name.as_str()).and_then(|role| role.of_namespace.clone()?.deletion);
+    let reason = match deletion {
+        None => "it exists already".into(),
+        Some(Deletion { free_at: Some(end), .. }) => {
+            format!("it is deleted, and leaves with its name may be in use until {end}: its name is free then")
+        }
+        Some(Deletion { unconfirmed, .. }) => {
+            let waiting: Vec<&str> = unconfirmed.iter().map(Name::as_str).collect();
+            let waiting = waiting.join(", ");
+            format!(
+                "it is deleted, and these datacenters have not received that yet: {waiting}; its name is free one leaf's life after they have"
+            )
+        }
+    };
+    HttpError::Rejected(Rejection::Invalid { what: format!("the namespace `{name}`"), reason })
+}
+
+/// A namespace as a client asks for it.
+struct Draft {
+    name: Option<Name>,
+    description: Option<String>,
+    defaults: Option<(Vec<Link>, Vec<Link>)>,
+    meta: Option<BTreeMap<String, String>>,
+}
+
+impl Draft {
+    fn read(body: &[u8]) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the namespace", body)?;
+        let named = fields.some_text("Name")?.map(|text| name(&text)).transpose()?;
+        let description = fields.text("Description")?;
+        let defaults = fields.take("ACLs").map(|value| {
+            let mut fields = Fields::of_value("ACLs", value)?;
+            let defaults =
+                (links(&mut fields, "PolicyDefaults", "policy")?, links(&mut fields, "RoleDefaults", "role")?);
+            fields.finish()?;
+            Ok::<_, HttpError>(defaults)
+        });
+        let meta = fields.take("Meta").map(meta).transpose()?;
+        fields.refuse_unless_empty("Partition")?;
+        fields.ignore(&["DeletedAt", "CreateIndex", "ModifyIndex"]);
+        fields.finish()?;
+        Ok(Self { name: named, description, defaults: defaults.transpose()?, meta })
+    }
+
+    /// The record with what is asked for. Defaults are of `default`, and only who may give them away there does so here.
+    fn into_role(self, view: &View, former: Role) -> Result<Role, HttpError> {
+        let mut role = former;
+        let of_namespace = role.of_namespace.get_or_insert_default();
+        role.description = self.description.unwrap_or_default();
+        of_namespace.meta = self.meta.unwrap_or_default();
+        let (policy_links, role_links) = self.defaults.unwrap_or_default();
+        let here = Name::default_namespace();
+        let wanted = policies(&policy_links, view.state(), &here, &role.policies)?;
+        let wanted_roles = roles(&role_links, view.state(), &here, &of_namespace.roles)?;
+        if wanted != role.policies || wanted_roles != of_namespace.roles {
+            view.caller.expect(Need::AclWrite(&here), view.state())?;
+        }
+        (role.policies, of_namespace.roles) = (wanted, wanted_roles);
+        Ok(role)
+    }
+}
+
+fn meta(value: Value) -> Result<BTreeMap<String, String>, HttpError> {
+    let pairs = value.as_object().and_then(|pairs| {
+        let pair = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
+        pairs.iter().map(pair).collect::<Option<_>>()
+    });
+    pairs.ok_or_else(|| HttpError::BadBody("the field `Meta` of the namespace must be an object of strings".into()))
+}

@@ -1,0 +1,63 @@
+//! `PUT /v1/carrack/ca/server-ca-rotation`: another root for the server CA of this datacenter.
+
+use axum::response::Response;
+use carrack_authority::{
+    State,
+    id::NodeId,
+    levels::SERVER_CA,
+    plan::{compromise::had_server_root, server_ca::is_just_replaced},
+    root::Ca,
+};
+use carrack_host::log;
+use carrack_raft::error_chain::chain_of;
+use carrack_roles::leader::server_ca::replacement;
+use serde::Serialize;
+
+use super::{call::Call, error::HttpError, fields::Fields};
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Replaced {
+    #[serde(rename = "RootID")]
+    root: String,
+    /// False: it was replaced just now, or after the removal of the server that was named.
+    is_new: bool,
+}
+
+/// With `RemovedNodeID` only if that server may have opened the key of the present root: the same may be said again.
+pub(super) async fn rotate(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the rotation of the server CA", &call.body)?;
+    let removed = fields.index("RemovedNodeID")?.map(NodeId);
+    fields.finish()?;
+    let view = call.committed_view().await?;
+    let state = view.state();
+    state.require(SERVER_CA)?;
+    let is_new = removed.map_or_else(|| Ok(!is_just_replaced(state, call.now())), |node| had_key(state, node))?;
+    let mut root = active(state)?;
+    if is_new {
+        let command = replacement(&call.edge.context.builtin, state, call.now());
+        let proposed = call.propose(command.map_err(|error| HttpError::Internal(chain_of(&*error)))?).await?;
+        log::warn!(accessor = ?view.caller.accessor(), ?removed, "an operator has replaced the root of the server CA");
+        let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+        root = active(&after.state)?;
+    }
+    Ok(call.json(&Replaced { root, is_new })?.into_response())
+}
+
+fn active(state: &State) -> Result<String, HttpError> {
+    let active = state.roots(Ca::Server).active().map(|root| root.made.id.to_string());
+    active.ok_or_else(|| HttpError::Unavailable("this datacenter has not begun".into()))
+}
+
+/// Whether a server that was removed may have opened the key of the present root.
+fn had_key(state: &State, node: NodeId) -> Result<bool, HttpError> {
+    if let Some(member) = state.member(node) {
+        let name = &member.name;
+        return Err(HttpError::Conflict(format!(
+            "{name} is still a server of this datacenter, and could open the key of the next root too: `carrack members remove {name}` first"
+        )));
+    }
+    let removed =
+        state.removed_member(node).ok_or_else(|| HttpError::NotFound(format!("there was no server {node} here")))?;
+    Ok(had_server_root(state, removed.node))
+}

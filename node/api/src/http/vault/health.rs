@@ -1,0 +1,91 @@
+//! Whether this server can issue, as Vault tells its load balancers and cert-manager's issuer.
+
+use axum::{http::StatusCode, response::Response};
+use carrack_authority::root::Ca;
+use serde::Serialize;
+
+use super::super::{answer::Answer, call::Call, error::HttpError, health::reasons, standing::Standing};
+
+/// The statuses that a client may choose for what it is told.
+const CHOSEN: std::ops::RangeInclusive<u64> = 200..=599;
+
+/// What a server is, in Vault's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    /// The datacenter has no CA yet.
+    Uninitialized,
+    /// It can issue nothing now, for want of a leader or for another of the reasons of `/readyz`.
+    Sealed,
+    /// It leads.
+    Active,
+    /// It follows, and issues as well.
+    Standby,
+}
+
+impl Condition {
+    /// The status without any wish of the client, and the parameter that chooses another one.
+    const fn status(self) -> (u64, &'static str) {
+        match self {
+            Self::Uninitialized => (501, "uninitcode"),
+            Self::Sealed => (503, "sealedcode"),
+            Self::Active => (200, "activecode"),
+            Self::Standby => (429, "standbycode"),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Health {
+    initialized: bool,
+    sealed: bool,
+    standby: bool,
+    performance_standby: bool,
+    replication_performance_mode: &'static str,
+    replication_dr_mode: &'static str,
+    server_time_utc: u64,
+    version: &'static str,
+    cluster_name: String,
+    cluster_id: String,
+}
+
+/// `GET /v1/sys/health`
+pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
+    let context = &call.edge.context;
+    let applied = context.replica.state();
+    let state = &applied.state;
+    let condition = match state.cluster() {
+        Some(_) if state.roots(Ca::Mesh).active().is_some() => {
+            let is_leader = Standing::of(&context.replica).is_leader();
+            let can_issue = reasons(context, state).is_empty();
+            match (can_issue, is_leader) {
+                (false, _) => Condition::Sealed,
+                (true, true) => Condition::Active,
+                (true, false) => Condition::Standby,
+            }
+        }
+        _ => Condition::Uninitialized,
+    };
+    let health = Health {
+        initialized: condition != Condition::Uninitialized,
+        sealed: matches!(condition, Condition::Uninitialized | Condition::Sealed),
+        standby: condition == Condition::Standby,
+        performance_standby: false,
+        replication_performance_mode: "disabled",
+        replication_dr_mode: "disabled",
+        server_time_utc: call.now().seconds(),
+        version: env!("CARGO_PKG_VERSION"),
+        cluster_name: context.identity.datacenter.to_string(),
+        cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+    };
+    Ok(Answer::json(&health, call.parameters.is_pretty)?.with_status(status(&call, condition)?).into_response())
+}
+
+/// The status that a client wants to be told by.
+fn status(call: &Call, condition: Condition) -> Result<StatusCode, HttpError> {
+    let is_well = condition == Condition::Standby && call.parameters.flag("standbyok")?;
+    let (default, parameter) = if is_well { Condition::Active.status() } else { condition.status() };
+    let chosen = call.parameters.number(parameter)?.unwrap_or(default);
+    let status = Some(chosen).filter(|chosen| CHOSEN.contains(chosen)).and_then(|chosen| u16::try_from(chosen).ok());
+    let status = status.and_then(|status| StatusCode::from_u16(status).ok());
+    status.ok_or_else(|| HttpError::BadRequest(format!("Invalid {parameter}: write a status from 200 to 599")))
+}

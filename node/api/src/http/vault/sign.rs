@@ -1,0 +1,205 @@
+//! `sign/<service>` of Vault's PKI: the leaf of the service that the path names, for a key of the caller's. What a CSR may ask for is
+//! decided where every CSR is; here it is said in the words of a `Certificate`.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use carrack_authority::{
+    given::Given,
+    issuance::Keeper,
+    key::Der,
+    root::Ca,
+    spiffe::{Identity, SpiffeId},
+    time::Timestamp,
+    x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
+};
+use carrack_roles::server::desk::{DnsNames, Granted, IssueRequest, Issued};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{
+    super::{call::Call, error::HttpError, fields::Fields, span},
+    advice::refused,
+    chain::up_to_root,
+    data,
+};
+
+/// PEM needs four characters for three bytes, and some for lines and labels.
+const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
+/// The fields with names that Vault too takes from the CSR, unless a role says otherwise.
+const NAMES: [&str; 5] = ["common_name", "alt_names", "ip_sans", "uri_sans", "other_sans"];
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+#[derive(Serialize)]
+struct Signed {
+    certificate: String,
+    issuing_ca: String,
+    ca_chain: Vec<String>,
+    serial_number: String,
+    authority_key_id: String,
+    expiration: u64,
+}
+
+/// What a client asks for.
+struct Asked {
+    csr: Der,
+    ttl: Option<Duration>,
+    /// Names beside those of the CSR.
+    names: Vec<String>,
+    /// Whether the chain follows the certificate in one text.
+    is_bundle: bool,
+}
+
+impl Asked {
+    fn read(body: &[u8]) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the request", body)?;
+        let csr = fields.some_text("csr")?;
+        let ttl = ttl(fields.value("ttl"))?;
+        let names = NAMES.iter().map(|name| texts(name, fields.value(name))).collect::<Result<Vec<_>, _>>()?.concat();
+        let format = fields.some_text("format")?;
+        fields.ignore(&["exclude_cn_from_sans", "private_key_format"]);
+        for name in ["not_after", "user_ids", "cert_metadata", "remove_roots_from_chain"] {
+            fields.refuse_unless_empty(name)?;
+        }
+        fields.finish()?;
+        let is_bundle = match format.as_deref() {
+            None | Some("pem") => false,
+            Some("pem_bundle") => true,
+            Some(_) => return Err(HttpError::BadRequest("`format` must be pem or pem_bundle".into())),
+        };
+        let csr =
+            csr.ok_or_else(|| HttpError::BadRequest("`csr` is missing: the PEM of a certificate request".into()))?;
+        let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
+        let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is refused: {error}")))?;
+        Ok(Self { csr, ttl, names, is_bundle })
+    }
+
+    /// What the client did not get, and would not see at once.
+    fn warnings(&self, issued: &Issued, facts: &CertificateFacts, now: Timestamp) -> Vec<String> {
+        let given = issued.issuance.not_after.since(now) + Duration::from_secs(1);
+        let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
+            let (asked, end) = (span::format(ttl), issued.issuance.not_after);
+            format!("the ttl {asked} is longer than certificates live here (LeafCertTTL): this one ends at {end}")
+        });
+        let is_given = |name: &String| {
+            let mut addresses = facts.ip_addresses.iter().map(ToString::to_string);
+            facts.uris.contains(name) || facts.dns_names.contains(name) || addresses.any(|own| own == *name)
+        };
+        let missing = self
+            .names
+            .iter()
+            .find(|name| !is_given(name))
+            .map(|name| format!("the certificate has the names of the CSR alone, and not `{}`", Given::new(name)));
+        shortened.into_iter().chain(missing).collect()
+    }
+}
+
+/// A time to live as Vault reads it: whole seconds, or a number with its unit.
+fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
+    let read = match &value {
+        Value::Null => return Ok(None),
+        Value::String(text) if text.is_empty() => return Ok(None),
+        Value::Number(seconds) => seconds.as_u64().map(Duration::from_secs),
+        Value::String(text) => match (text.parse(), text.strip_suffix('d').map(str::parse)) {
+            (Ok(seconds), _) => Some(Duration::from_secs(seconds)),
+            (_, Some(Ok(days))) => DAY.checked_mul(days),
+            _ => span::parse(text),
+        },
+        _ => None,
+    };
+    let wrong =
+        || HttpError::BadBody("the field `ttl` of the request must be a span of time such as 72h or 30m".into());
+    Ok(Some(read.ok_or_else(wrong)?).filter(|ttl| !ttl.is_zero()))
+}
+
+/// Names as a list, or parted by commas.
+fn texts(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
+    let wrong = || HttpError::BadBody(format!("the field `{name}` of the request must be names parted by commas"));
+    let list = match value {
+        Value::Null => Vec::new(),
+        Value::String(text) => text.split(',').map(|name| name.trim().to_owned()).collect(),
+        Value::Array(list) => {
+            let texts = list.iter().map(|value| value.as_str().map(str::to_owned));
+            texts.collect::<Option<Vec<_>>>().ok_or_else(wrong)?
+        }
+        _ => return Err(wrong()),
+    };
+    Ok(list.into_iter().filter(|name| !name.is_empty()).collect())
+}
+
+/// `POST /v1/<mount>/sign/<service>`
+pub(in crate::http) async fn sign(call: Call) -> Result<Response, HttpError> {
+    let asked = Asked::read(&call.body)?;
+    let (own, context) = (&call.edge.context.identity, &call.edge.context);
+    let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), call.service()?.clone());
+    let token = call.local_view()?.token()?.clone();
+    let request = IssueRequest {
+        csr: asked.csr.as_bytes().to_vec(),
+        keeper: Keeper::Login(token.accessor),
+        granted: Granted::TokenFor(token, Identity::Spiffe(id.clone())),
+        slot: None,
+        ttl: asked.ttl,
+        dns_names: DnsNames::AsAsked,
+    };
+    let now = call.now();
+    let issued = context.desk.issue(request).await.map_err(|error| refused(error, &id))?;
+    let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
+    let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
+    let applied = context.replica.state();
+    let chain = up_to_root(&issued.chain, &applied.state.roots(Ca::Mesh).bundle()).map_err(unread)?;
+    let chain = chain.ok_or_else(|| HttpError::Unavailable("the root was replaced meanwhile: ask again".into()))?;
+    let warnings = asked.warnings(&issued, &facts, now);
+    data(&call, signed(&asked, &issued, &facts, &chain), warnings)
+}
+
+fn signed(asked: &Asked, issued: &Issued, facts: &CertificateFacts, chain: &[Der]) -> Signed {
+    let ca_chain: Vec<String> = chain.iter().map(certificate_pem).collect();
+    let certificate = certificate_pem(&issued.certificate);
+    let bundle = || std::iter::once(&certificate).chain(&ca_chain).map(String::as_str).collect::<Vec<_>>().join("\n");
+    Signed {
+        certificate: if asked.is_bundle { bundle() } else { certificate.clone() },
+        issuing_ca: ca_chain.first().cloned().unwrap_or_default(),
+        serial_number: issued.issuance.serial.to_string(),
+        authority_key_id: facts.authority_key_id.map(|id| id.to_string()).unwrap_or_default(),
+        expiration: issued.issuance.not_after.seconds(),
+        ca_chain,
+    }
+}
+
+/// A certificate as Vault has it: its text ends with its last line.
+fn certificate_pem(certificate: &Der) -> String {
+    pem::encode(pem::CERTIFICATE, certificate).trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_time_to_live_is_read_as_vault_and_its_clients_write_it() {
+        let hours = |hours: u64| Some(Duration::from_secs(hours * 3600));
+        for (value, read) in [
+            (json!("2160h0m0s"), hours(2160)),
+            (json!("7200"), hours(2)),
+            (json!(3600), hours(1)),
+            (json!("3d"), hours(72)),
+            (json!(""), None),
+            (json!(0), None),
+            (Value::Null, None),
+        ] {
+            assert_eq!(ttl(value.clone()), Ok(read), "{value}");
+        }
+        for value in [json!("-5h"), json!("soon"), json!(-1), json!(["1h"]), json!("99999999999999999999d")] {
+            assert!(ttl(value.clone()).is_err(), "{value}");
+        }
+    }
+
+    #[test]
+    fn names_come_parted_by_commas_or_as_a_list() {
+        assert_eq!(texts("alt_names", json!("a, b,")), Ok(vec!["a".into(), "b".into()]));
+        assert_eq!(texts("alt_names", json!(["a"])), Ok(vec!["a".into()]));
+        assert!(texts("alt_names", json!([1])).is_err() && texts("alt_names", json!(1)).is_err());
+    }
+}

@@ -1,0 +1,79 @@
+//! What Vault's command line asks of the token that it has: what it is, and its end.
+
+use axum::{http::StatusCode, response::Response};
+use carrack_authority::{State, acl::Token};
+use serde::Serialize;
+
+use super::{
+    super::{
+        acl_shapes::{NewSecret, granted_names},
+        answer::Answer,
+        call::Call,
+        error::HttpError,
+        login::end_login,
+        parameters::PresentedSecret,
+    },
+    data,
+};
+
+#[derive(Serialize)]
+struct Own {
+    /// `vault login` keeps what stands here.
+    id: Option<NewSecret>,
+    accessor: String,
+    creation_time: u64,
+    creation_ttl: u64,
+    display_name: String,
+    entity_id: &'static str,
+    expire_time: Option<String>,
+    explicit_max_ttl: u64,
+    issue_time: String,
+    meta: Option<()>,
+    num_uses: u64,
+    orphan: bool,
+    path: String,
+    policies: Vec<String>,
+    renewable: bool,
+    ttl: u64,
+    #[serde(rename = "type")]
+    kind: &'static str,
+}
+
+impl Own {
+    fn of(token: &Token, state: &State, call: &Call) -> Self {
+        let life = |since| token.expires_at.map_or(0, |end| end.since(since).as_secs());
+        let method = token.auth_method.as_ref();
+        let secret = call.parameters.secret.as_ref().and_then(PresentedSecret::as_uuid);
+        Self {
+            id: secret.as_ref().map(NewSecret::new),
+            accessor: token.accessor.to_string(),
+            creation_time: token.created_at.seconds(),
+            creation_ttl: life(token.created_at),
+            display_name: token.description.clone(),
+            entity_id: "",
+            expire_time: token.expires_at.map(|end| end.to_string()),
+            explicit_max_ttl: 0,
+            issue_time: token.created_at.to_string(),
+            meta: None,
+            num_uses: 0,
+            orphan: true,
+            path: method.map_or_else(|| "auth/token/create".into(), |method| format!("auth/{method}/login")),
+            policies: granted_names(token, state),
+            renewable: false,
+            ttl: life(call.now()),
+            kind: "service",
+        }
+    }
+}
+
+/// `GET /v1/auth/token/lookup-self`: as Vault's, and no other answer here, it repeats the token to whoever has just shown it.
+pub(in crate::http) async fn look_up(call: Call) -> Result<Response, HttpError> {
+    let view = call.view().await?;
+    data(&call, Own::of(view.token()?, view.state(), &call), Vec::new())
+}
+
+/// `POST /v1/auth/token/revoke-self`
+pub(in crate::http) async fn revoke(call: Call) -> Result<Response, HttpError> {
+    end_login(&call).await?;
+    Ok(Answer::empty().with_status(StatusCode::NO_CONTENT).into_response())
+}

@@ -1,0 +1,10 @@
+//! The edges: what clients of every kind see. Untrusted input becomes a verified type here, before it touches anything.
+
+#![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
+
+mod expression;
+pub mod grpc;
+pub mod http;
+pub mod proxies;
+pub mod socket;
+pub mod wan;

@@ -1,0 +1,117 @@
+//! The CAs of other meshes, as their proxies call them: each proxy is who Kubernetes says that its token is of.
+
+pub mod istio;
+pub mod linkerd;
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State,
+    id::Digest,
+    issuance::{Keeper, Review},
+    login::{AuthMethod, KUBERNETES},
+    spiffe::{Identity, Name},
+};
+use carrack_host::log;
+use carrack_outside::platform::kubernetes::{TOKEN_BYTES_MAX, Trouble, account::Account, settings::Settings};
+use carrack_roles::server::{
+    context::Context,
+    desk::{DnsNames, Granted, IssueError, IssueRequest, Issued},
+};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+/// How long a server that has just started may take to hear what was decided while it was off.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(7);
+
+/// Knows the proxies of one mesh.
+struct Reviewer {
+    context: Arc<Context>,
+    /// The auth method; `None`: the only one of the type `kubernetes`.
+    auth_method: Option<Name>,
+    /// The setting that names it.
+    setting: &'static str,
+    /// For whom Kubernetes makes the tokens of these proxies. One for another audience proves nothing here.
+    audience: &'static str,
+}
+
+/// Whose token was shown, and by whose word.
+struct Reviewed {
+    method: Name,
+    account: Account,
+}
+
+/// Why a token proves nothing.
+enum Refusal {
+    /// It is not what it should be.
+    Token(String),
+    /// Somebody else must do something first.
+    Unavailable(String),
+}
+
+impl Reviewer {
+    async fn review(&self, token: &str) -> Result<Reviewed, Refusal> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(Refusal::Token(format!("it has more than {TOKEN_BYTES_MAX} bytes")));
+        }
+        let caught_up = self.context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await;
+        caught_up.map_err(|error| Refusal::Unavailable(error.to_string()))?;
+        let method = self.method(&self.context.replica.state().state).map_err(Refusal::Unavailable)?;
+        let settings = Settings::stored(&method.config).map_err(Refusal::Unavailable)?;
+        let settings = Settings { audiences: vec![self.audience.into()], ..settings };
+        match self.context.kubernetes.prove(&method.name, &settings, token).await {
+            Ok(proven) => Ok(Reviewed { method: method.name.clone(), account: proven.account }),
+            Err(Trouble::Shown(why)) => Err(Refusal::Token(why)),
+            Err(trouble @ (Trouble::Reviewer(_) | Trouble::Away(_) | Trouble::Busy)) => {
+                let name = &method.name;
+                let text = format!("the auth method `{name}` cannot ask Kubernetes who has this token: {trouble}");
+                log::warn!("{text}");
+                Err(Refusal::Unavailable(text))
+            }
+        }
+    }
+
+    fn method(&self, state: &State) -> Result<Arc<AuthMethod>, String> {
+        let mut methods = state.logins().methods().filter(|method| method.kind == KUBERNETES);
+        let found = match &self.auth_method {
+            Some(name) => (methods.find(|method| method.name == *name), None),
+            None => (methods.next(), methods.next()),
+        };
+        match found {
+            (Some(method), None) => Ok(method.clone()),
+            (Some(_), Some(_)) => Err(format!(
+                "this datacenter has several auth methods of the type kubernetes: the setting {} must name the one that knows these proxies",
+                self.setting
+            )),
+            (None, _) => {
+                let name = self.auth_method.as_ref().map_or("k8s", Name::as_str);
+                Err(format!(
+                    "this datacenter lacks the auth method that knows these proxies: `carrack acl auth-method create --type kubernetes --name {name}` makes it"
+                ))
+            }
+        }
+    }
+
+    async fn issue(
+        &self,
+        reviewed: &Reviewed,
+        identity: Identity,
+        csr: Vec<u8>,
+        life: Option<Duration>,
+    ) -> Result<Issued, IssueError> {
+        let Account { namespace, name, uid } = &reviewed.account;
+        let digest = Digest(Sha256::digest(format!("{namespace}/{name}/{uid}")).into());
+        let review = Review { method: reviewed.method.clone(), digest };
+        let granted = Granted::Reviewed(Arc::new(review), identity);
+        let keeper = Keeper::Server(self.context.identity.node);
+        // The slot is that of the key: a proxy that keeps its key has one leaf.
+        let issued = self
+            .context
+            .desk
+            .issue(IssueRequest { csr, granted, keeper, slot: None, ttl: life, dns_names: DnsNames::AsAsked })
+            .await?;
+        let issuance = &issued.issuance;
+        log::info!(identity = %issuance.identity, until = %issuance.not_after, "a proxy is certified");
+        Ok(issued)
+    }
+}

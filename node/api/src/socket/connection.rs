@@ -1,0 +1,171 @@
+//! The connections of the socket: how many there may be, and who is at their other end.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::Path,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use async_stream::stream;
+use carrack_host::{
+    local_sockets::{Caller, ListenLocally, LocalSockets},
+    log,
+    open_files::Share,
+};
+use carrack_raft::ports::BoxedStream;
+use futures::Stream;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::sleep,
+};
+use tonic::transport::server::Connected;
+
+use super::authority::Authority;
+
+/// The most connections of one user: what one has too many of takes nothing from the others.
+const CONNECTIONS_OF_USER_MAX: usize = 1024;
+/// The most in all.
+const CONNECTIONS_MAX: usize = 8192;
+/// How long to wait after the system refused to accept, mostly for want of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The open socket.
+pub(super) struct Listener {
+    listener: Box<dyn ListenLocally>,
+    open: Arc<Open>,
+}
+
+impl Listener {
+    pub(super) fn open(sockets: &dyn LocalSockets, path: &Path, share: Share) -> io::Result<Self> {
+        let open = Arc::new(Open { by_user: Mutex::default(), share });
+        Ok(Self { listener: sockets.listen(path)?, open })
+    }
+}
+
+/// How many connections each user has.
+struct Open {
+    by_user: Mutex<BTreeMap<u32, usize>>,
+    share: Share,
+}
+
+impl Open {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
+        self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A place for one more connection of this user, if there is one.
+    fn enter(self: &Arc<Self>, user: u32) -> Option<Place> {
+        let mut by_user = self.lock();
+        let all: usize = by_user.values().sum();
+        let own = by_user.get(&user).copied().unwrap_or_default();
+        if all >= CONNECTIONS_MAX || own >= CONNECTIONS_OF_USER_MAX || !self.share.take(all) {
+            return None;
+        }
+        by_user.insert(user, own + 1);
+        drop(by_user);
+        Some(Place { open: self.clone(), user })
+    }
+}
+
+struct Place {
+    open: Arc<Open>,
+    user: u32,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut by_user = self.open.lock();
+        self.open.share.give_back(by_user.values().sum());
+        if let Some(own) = by_user.get_mut(&self.user) {
+            *own -= 1;
+            if *own == 0 {
+                by_user.remove(&self.user);
+            }
+        }
+    }
+}
+
+/// A connection with who has made it.
+pub(super) struct Called {
+    stream: BoxedStream,
+    caller: Caller,
+    authority: Authority,
+    _place: Place,
+}
+
+impl Connected for Called {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.caller.clone()
+    }
+}
+
+impl AsyncRead for Called {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.authority.read(&mut buffer.filled_mut()[before..]);
+        read
+    }
+}
+
+impl AsyncWrite for Called {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+/// Each connection that has a place, for as long as it is asked for them.
+pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<Called>> {
+    stream! {
+        loop {
+            let (stream, caller) = match listener.listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    log::warn!(%error, "a connection to the agent's socket could not be accepted");
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            match listener.open.enter(caller.uid) {
+                Some(place) => {
+                    yield Ok(Called { stream, caller, authority: Authority::new(), _place: place });
+                }
+                None => log::warn!(
+                    user = caller.uid,
+                    "the agent's socket has as many connections as it takes, of all or of this user: it closes a new one"
+                ),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_user_leaves_places_for_others() {
+        let open = Arc::new(Open { by_user: Mutex::default(), share: Share::unlimited() });
+        let places: Vec<_> = (0..CONNECTIONS_OF_USER_MAX).map(|_| open.enter(1000).unwrap()).collect();
+        assert!(open.enter(1000).is_none() && open.enter(1001).is_some());
+        drop(places);
+        assert!(open.enter(1000).is_some() && open.lock().is_empty());
+    }
+}

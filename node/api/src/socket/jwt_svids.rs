@@ -1,0 +1,135 @@
+//! JWT-SVIDs for the programs of this host: a server signs them, and the agent verifies those of others.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use bytes::Bytes;
+use carrack_authority::spiffe::{Name, SpiffeId};
+use carrack_host::{
+    jwt::{document, jwk, svid},
+    local_sockets::Caller,
+};
+use carrack_proto::workload::{
+    JwtBundlesResponse, Jwtsvid, JwtsvidRequest, ListValue, Struct, ValidateJwtsvidRequest, ValidateJwtsvidResponse,
+    Value as ProtoValue, value::Kind,
+};
+use carrack_roles::server::datacenters::ForwardedRequest;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use super::identities::{Identities, Roots, services_of};
+use crate::http::host::server_call::call;
+
+/// How long a server may take to sign: its first key waits until every datacenter publishes it.
+const SIGNED_WITHIN: Duration = Duration::from_secs(15);
+/// How long it is waited for the key of a token that was signed just now: servers tell agents of new keys within moments.
+const KEY_WITHIN: Duration = Duration::from_secs(2);
+
+/// The keys of each trust domain.
+pub(super) fn bundles(roots: &Roots) -> JwtBundlesResponse {
+    let set = |keys: Vec<Value>| Bytes::from(json!({ "keys": keys }).to_string());
+    let own = (format!("spiffe://{}", roots.trust_domain()), set(own_keys(roots)));
+    let others = roots.federated().map(|(trust_domain, document)| {
+        let keys = document::read(document).unwrap_or_default().keys;
+        (format!("spiffe://{trust_domain}"), set(keys))
+    });
+    JwtBundlesResponse { bundles: others.chain([own]).collect() }
+}
+
+fn own_keys(roots: &Roots) -> Vec<Value> {
+    roots.jwt_keys().iter().map(jwk::of_svids).collect()
+}
+
+impl Identities {
+    /// Has a server sign one for each service that a program is, or for the one that it names.
+    pub(super) async fn sign_svids(&self, caller: &Caller, asked: JwtsvidRequest) -> Result<Vec<Jwtsvid>, Status> {
+        if asked.audience.is_empty() {
+            return Err(Status::invalid_argument("the request names no audience"));
+        }
+        let (secret, rights) = self.rights(caller).await?;
+        let own = &self.edge.identity;
+        let id = |service: &Name| SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
+        let is_wanted = |service: &Name| asked.spiffe_id.is_empty() || id(service).to_string() == asked.spiffe_id;
+        let wanted: Vec<Name> = services_of(&rights).into_iter().filter(is_wanted).collect();
+        if wanted.is_empty() {
+            return Err(Status::permission_denied(format!("this program ({caller}) is not what it asks to be")));
+        }
+        let mut signed = Vec::new();
+        for service in wanted {
+            let body = json!({ "Service": service.to_string(), "Audience": asked.audience });
+            let token =
+                HeaderValue::from_str(&secret.to_string()).map_err(|error| Status::internal(error.to_string()))?;
+            let request = ForwardedRequest {
+                method: Method::PUT,
+                path_and_query: "/v1/carrack/jwt-svid".into(),
+                headers: vec![
+                    (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
+                    (header::HeaderName::from_static("x-consul-token"), token),
+                ],
+                body: body.to_string().into(),
+            };
+            let answered = call(&self.edge.link, &self.edge.followed, request, SIGNED_WITHIN).await;
+            let answered = answered.map_err(|error| Status::unavailable(error.to_string()))?;
+            let text = String::from_utf8_lossy(&answered.body).into_owned();
+            let svid = match answered.status {
+                StatusCode::OK => serde_json::from_str::<Value>(&text).ok(),
+                StatusCode::FORBIDDEN => return Err(Status::permission_denied(text)),
+                StatusCode::BAD_REQUEST => return Err(Status::invalid_argument(text)),
+                _ => return Err(Status::unavailable(text)),
+            };
+            let svid = svid.and_then(|answer| answer["SVID"].as_str().map(str::to_owned));
+            let svid = svid.ok_or_else(|| Status::unavailable("a server's answer cannot be read"))?;
+            signed.push(Jwtsvid { spiffe_id: id(&service).to_string(), svid, hint: service.to_string() });
+        }
+        Ok(signed)
+    }
+
+    /// Who a token is, if it is for this audience.
+    pub(super) async fn validate_svid(&self, asked: ValidateJwtsvidRequest) -> Result<ValidateJwtsvidResponse, Status> {
+        let refused = |why: String| Status::invalid_argument(format!("the JWT-SVID is refused: {why}"));
+        if asked.audience.is_empty() {
+            return Err(Status::invalid_argument("the request names no audience"));
+        }
+        let trust_domain = svid::trust_domain(&asked.svid).map_err(refused)?;
+        let deadline = Instant::now() + KEY_WITHIN;
+        let key = loop {
+            let mut roots = self.roots().await?;
+            let keys = if roots.trust_domain() == trust_domain {
+                own_keys(&roots)
+            } else {
+                let document = roots.federated().find(|(other, _)| other.as_str() == trust_domain);
+                let (_, document) = document.ok_or_else(|| {
+                    refused(format!("it is of the trust domain `{trust_domain}`, of which there is no bundle here"))
+                })?;
+                document::read(document).map_err(refused)?.keys
+            };
+            if let Some(key) = svid::key_of(&asked.svid, &keys) {
+                break key.clone();
+            }
+            if timeout_at(deadline, roots.change()).await.is_err() {
+                return Err(refused("no key of its trust domain has signed it".into()));
+            }
+        };
+        let verified = svid::verify(&asked.svid, &key, &asked.audience, self.edge.followed.now());
+        let (spiffe_id, claims) = verified.map_err(refused)?;
+        Ok(ValidateJwtsvidResponse { spiffe_id, claims: Some(structure(claims)) })
+    }
+}
+
+fn structure(claims: serde_json::Map<String, Value>) -> Struct {
+    let fields: BTreeMap<String, ProtoValue> = claims.into_iter().map(|(name, claim)| (name, value(claim))).collect();
+    Struct { fields }
+}
+
+fn value(claim: Value) -> ProtoValue {
+    let kind = match claim {
+        Value::Null => Kind::NullValue(0),
+        Value::Bool(flag) => Kind::BoolValue(flag),
+        Value::Number(number) => Kind::NumberValue(number.as_f64().unwrap_or_default()),
+        Value::String(text) => Kind::StringValue(text),
+        Value::Array(values) => Kind::ListValue(ListValue { values: values.into_iter().map(value).collect() }),
+        Value::Object(members) => Kind::StructValue(structure(members)),
+    };
+    ProtoValue { kind: Some(kind) }
+}

@@ -1,0 +1,101 @@
+//! The agent's socket: programs of its host get their identity there without a token or a file, by SPIFFE's Workload API and by Envoy's
+//! discovery of secrets, and Envoy asks there who may connect. The kernel says who calls; binding rules say what he is.
+
+mod authority;
+mod authorization;
+pub mod callers;
+mod changes;
+mod connection;
+mod identities;
+mod jwt_svids;
+mod secrets;
+mod workload;
+
+use std::{io, path::Path, pin::Pin, sync::Arc};
+
+use carrack_host::{
+    local_sockets::{Caller, LocalSockets},
+    log,
+    open_files::Share,
+};
+use carrack_proto::{
+    envoy_auth::authorization_server::AuthorizationServer,
+    envoy_secrets::secret_discovery_service_server::SecretDiscoveryServiceServer,
+    socket::connections_server::ConnectionsServer, workload::spiffe_workload_api_server::SpiffeWorkloadApiServer,
+};
+use futures::Stream;
+use tokio::sync::watch;
+use tonic::{Request, Status, service::Routes};
+
+pub use self::secrets::ROOTS_BY_DOMAIN;
+use self::{
+    authorization::Authorization,
+    callers::{CallerProof, Callers, NoIdentity},
+    changes::Connections,
+    connection::{Listener, accept},
+    identities::Identities,
+    secrets::Secrets,
+    workload::WorkloadApi,
+};
+use super::{grpc::host_server, http::host::HostEdge};
+
+/// The largest question: a request's headers and its client's chain, which Envoy passes on.
+const QUESTION_BYTES_MAX: usize = 256 * 1024;
+
+type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// The agent's socket, before it is served.
+pub struct Socket {
+    listener: Listener,
+    identities: Arc<Identities>,
+}
+
+impl Socket {
+    /// Opens the socket.
+    pub fn open(
+        sockets: &dyn LocalSockets,
+        path: &Path,
+        proof: CallerProof,
+        edge: Arc<HostEdge>,
+        share: Share,
+    ) -> io::Result<Self> {
+        let callers = Callers::new(proof, edge.link.clone(), edge.followed.clone());
+        let identities = Arc::new(Identities::new(edge, callers));
+        Ok(Self { listener: Listener::open(sockets, path, share)?, identities })
+    }
+
+    /// Answers until it is told to stop.
+    pub async fn serve(self, mut stopped: watch::Receiver<bool>) {
+        let Self { listener, identities } = self;
+        let secrets = SecretDiscoveryServiceServer::new(Secrets::new(identities.clone()));
+        let authorization = AuthorizationServer::new(Authorization::new(identities.clone()));
+        let connections = ConnectionsServer::new(Connections::new(identities.clone()));
+        let routes = Routes::new(SpiffeWorkloadApiServer::new(WorkloadApi::new(identities)))
+            .add_service(connections)
+            .add_service(secrets.max_decoding_message_size(QUESTION_BYTES_MAX))
+            .add_service(authorization.max_decoding_message_size(QUESTION_BYTES_MAX));
+        let serving = host_server().add_routes(routes).serve_with_incoming(accept(listener));
+        tokio::select! {
+            served = serving => if let Err(error) = served {
+                log::error!(%error, "the agent's socket is not served any more");
+            },
+            // An error means that the agent itself is gone: that is an end too. Streams are ended with it: their clients connect again.
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+        }
+    }
+}
+
+/// Who is at the other end of the connection.
+fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
+    let caller = request.extensions().get::<Caller>().cloned();
+    caller.ok_or_else(|| Status::internal("the connection does not say who calls"))
+}
+
+impl From<NoIdentity> for Status {
+    fn from(none: NoIdentity) -> Self {
+        match none {
+            NoIdentity::Denied(why) => Self::permission_denied(why),
+            NoIdentity::Unavailable(why) => Self::unavailable(why),
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Where a server or an agent is put together from its parts, and only here: every other crate holds parts that know nothing of the whole.
+
+mod agent;
+mod identity;
+mod late_clock;
+mod listeners;
+mod lost_volume;
+mod server;
+mod start;
+mod start_error;
+mod tasks;
+
+pub use self::{
+    agent::{Agent, AgentOptions, AgentPorts, AgentStartError},
+    server::Server,
+    start::Start,
+    start_error::StartError,
+};

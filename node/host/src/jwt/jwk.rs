@@ -1,0 +1,58 @@
+//! Public keys as JSON Web Keys (RFC 7517, 7518, 8037).
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_authority::{
+    id::KeyId,
+    key::{KeyKind, PublicKey},
+    x509::public_key::KeyNumbers,
+};
+use serde_json::{Map, Value, json};
+
+/// The name by which a key is asked for.
+pub fn key_id(id: &KeyId) -> String {
+    id.to_string().replace(':', "")
+}
+
+/// The algorithm by which a key of this kind signs here.
+pub const fn algorithm(kind: KeyKind) -> &'static str {
+    match kind {
+        KeyKind::EcP256 => "ES256",
+        KeyKind::EcP384 => "ES384",
+        KeyKind::Ed25519 => "EdDSA",
+        KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => "RS256",
+    }
+}
+
+/// The key itself, without what it is for.
+pub(crate) fn numbers(key: &PublicKey) -> Map<String, Value> {
+    let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+    let value = match key.numbers() {
+        KeyNumbers::Ec { x, y } => {
+            let curve = if key.kind == KeyKind::EcP384 { "P-384" } else { "P-256" };
+            json!({ "kty": "EC", "crv": curve, "x": text(x), "y": text(y) })
+        }
+        KeyNumbers::Ed25519(x) => json!({ "kty": "OKP", "crv": "Ed25519", "x": text(x) }),
+        KeyNumbers::Rsa { modulus, exponent } => json!({ "kty": "RSA", "n": text(modulus), "e": text(exponent) }),
+    };
+    match value {
+        Value::Object(map) => map,
+        _ => Map::new(),
+    }
+}
+
+/// A key by which JWT-SVIDs are signed, as SPIFFE's bundles have it.
+pub fn of_svids(key: &PublicKey) -> Value {
+    let mut map = numbers(key);
+    map.insert("kid".into(), key_id(&key.id).into());
+    map.insert("use".into(), "jwt-svid".into());
+    Value::Object(map)
+}
+
+/// The same as OpenID's clients read it.
+pub fn of_open_id(key: &PublicKey) -> Value {
+    let mut map = numbers(key);
+    map.insert("kid".into(), key_id(&key.id).into());
+    map.insert("use".into(), "sig".into());
+    map.insert("alg".into(), algorithm(key.kind).into());
+    Value::Object(map)
+}

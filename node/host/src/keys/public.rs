@@ -1,0 +1,115 @@
+//! Text that people give as public keys or certificates: PEM, or a JSON Web Key Set. Private keys are in files beside them, and what is taken
+//! here is stored on every server and shown to readers.
+
+use carrack_authority::x509::pem::{CERTIFICATE, same_as};
+use serde_json::Value;
+
+const BEGIN: &str = "-----BEGIN ";
+const END: &str = "-----END ";
+const HYPHENS: &str = "-----";
+/// What a public key has in PEM; a certificate has one in it.
+const PUBLIC_LABELS: [&str; 2] = ["PUBLIC KEY", "RSA PUBLIC KEY"];
+/// The members of a JSON Web Key that only its owner knows (RFC 7518 sections 6.2.2, 6.3.2 and 6.4).
+const PRIVATE_MEMBERS: [&str; 8] = ["d", "p", "q", "dp", "dq", "qi", "oth", "k"];
+
+/// Something else than public keys and certificates. Nothing of the text is repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotPublic {
+    /// Another kind of block in PEM.
+    #[error(
+        "it has a block in PEM that is neither PUBLIC KEY, RSA PUBLIC KEY nor CERTIFICATE: if that is a private key, give the public one, which \
+         `openssl pkey -in FILE -pubout` prints"
+    )]
+    Block,
+    /// A key with its private half.
+    #[error(
+        "keys[{place}] has the member `{member}`, which is private: leave d, p, q, dp, dq, qi, oth and k out of each key"
+    )]
+    Member {
+        /// Its place in the set.
+        place: usize,
+        /// The member.
+        member: &'static str,
+    },
+}
+
+/// The blocks of a text in PEM, each by itself; what stands between them explains them (RFC 7468 section 2).
+pub fn blocks(text: &str) -> impl Iterator<Item = &str> {
+    let mut rest = text;
+    std::iter::from_fn(move || {
+        let begun = &rest[rest.find(BEGIN)?..];
+        let end = begun.find(END).map(|end| end + END.len());
+        let end = end.and_then(|end| Some(end + begun[end..].find(HYPHENS)? + HYPHENS.len()));
+        let (block, after) = begun.split_at(end.unwrap_or(begun.len()));
+        rest = after;
+        Some(block)
+    })
+}
+
+/// Refuses a text with a private key in it. Whether it holds a public one is seen where it is read.
+pub fn expect_public(text: &str) -> Result<(), NotPublic> {
+    if let Ok(set) = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')) {
+        return expect_public_set(&set);
+    }
+    let is_public = |label: &str| PUBLIC_LABELS.contains(&label) || same_as(label, CERTIFICATE);
+    let mut labels = text.split(BEGIN).skip(1).map(|after| after.split(HYPHENS).next().unwrap_or_default());
+    if labels.all(is_public) { Ok(()) } else { Err(NotPublic::Block) }
+}
+
+/// The same for a set of keys; one that stands alone counts as the first.
+pub(crate) fn expect_public_set(set: &Value) -> Result<(), NotPublic> {
+    let keys = set["keys"].as_array().map_or(std::slice::from_ref(set), Vec::as_slice);
+    for (place, key) in keys.iter().enumerate() {
+        if let Some(member) = PRIVATE_MEMBERS.into_iter().find(|member| key.get(member).is_some()) {
+            return Err(NotPublic::Member { place, member });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn block(label: &str) -> String {
+        format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n")
+    }
+
+    #[test]
+    fn only_public_keys_and_certificates_are_public() {
+        for label in ["PUBLIC KEY", "RSA PUBLIC KEY", "CERTIFICATE", "X509 CERTIFICATE"] {
+            assert_eq!(expect_public(&block(label)), Ok(()), "{label}");
+        }
+        for label in
+            ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "ENCRYPTED PRIVATE KEY", "OPENSSH PRIVATE KEY"]
+        {
+            assert_eq!(expect_public(&block(label)), Err(NotPublic::Block), "{label}");
+            let beside = format!("{} {}", block("PUBLIC KEY"), block(label).replace('\n', " "));
+            assert_eq!(expect_public(&beside), Err(NotPublic::Block), "{label} beside a public key, on one line");
+        }
+    }
+
+    #[test]
+    fn a_key_set_has_no_private_member() {
+        let public = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB" });
+        assert_eq!(expect_public(&json!({ "keys": [public] }).to_string()), Ok(()));
+        for member in PRIVATE_MEMBERS {
+            let mut private = public.clone();
+            private[member] = json!("AQAB");
+            let refused = expect_public(&json!({ "keys": [public, private] }).to_string());
+            assert_eq!(refused, Err(NotPublic::Member { place: 1, member }));
+            assert!(expect_public(&private.to_string()).is_err(), "a key alone");
+        }
+    }
+
+    #[test]
+    fn each_block_stands_by_itself() {
+        let (one, other) = (block("PUBLIC KEY"), block("CERTIFICATE"));
+        let text = format!("Private-Key: (2048 bit)\n{one}more\n{other}");
+        assert_eq!(blocks(&text).collect::<Vec<_>>(), [one.trim(), other.trim()]);
+        assert_eq!(blocks("none").count(), 0);
+        assert_eq!(blocks(&one[..40]).count(), 1, "one that is cut is refused where it is read");
+    }
+}

@@ -1,0 +1,193 @@
+//! A leaf as a PKCS#12 file (RFC 7292), which Java's key stores are: the key under the password, its certificates, and the roots as what Java
+//! trusts. Certificates are public and lie open in it; one MAC is over all.
+
+use std::num::NonZeroU32;
+
+use aws_lc_rs::{
+    cipher::{AES_256, DecryptionContext, PaddedBlockEncryptingKey, UnboundCipherKey},
+    error::Unspecified,
+    hmac, pbkdf2, rand,
+};
+use carrack_authority::{key::Der, spiffe::Name, x509::der::write as element};
+use sha2::{Digest as _, Sha256};
+use zeroize::Zeroizing;
+
+use super::contents::Contents;
+use crate::log;
+
+/// What turns a password into a key, and how often. Java's own files have 10,000 of each.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(10_000).expect("it is more than zero");
+const SALT_BYTES: usize = 16;
+const KEY_BYTES: usize = 32;
+/// The block of SHA-256, by which appendix B.2 repeats salt and password.
+const BLOCK_BYTES: usize = 64;
+/// The purpose of a key that makes a MAC (appendix B.3).
+const FOR_MAC: u8 = 3;
+
+/// Tags of DER.
+mod tag {
+    pub(super) const INTEGER: u8 = 0x02;
+    pub(super) const OCTETS: u8 = 0x04;
+    pub(super) const IDENTIFIER: u8 = 0x06;
+    pub(super) const BMP_TEXT: u8 = 0x1e;
+    pub(super) const SEQUENCE: u8 = 0x30;
+    pub(super) const SET: u8 = 0x31;
+    pub(super) const EXPLICIT: u8 = 0xa0;
+}
+
+/// Object identifiers, as DER has them.
+mod id {
+    /// 1.2.840.113549.1.7.1
+    pub(super) const DATA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x07\x01";
+    /// 1.2.840.113549.1.12.10.1.2
+    pub(super) const SHROUDED_KEY_BAG: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x0c\x0a\x01\x02";
+    /// 1.2.840.113549.1.12.10.1.3
+    pub(super) const CERTIFICATE_BAG: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x0c\x0a\x01\x03";
+    /// 1.2.840.113549.1.9.22.1
+    pub(super) const X509_CERTIFICATE: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x16\x01";
+    /// 1.2.840.113549.1.9.20
+    pub(super) const FRIENDLY_NAME: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x14";
+    /// 1.2.840.113549.1.9.21
+    pub(super) const LOCAL_KEY_ID: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x15";
+    /// 2.16.840.1.113894.746875.1.1: by it Java knows a certificate that it trusts.
+    pub(super) const TRUSTED_KEY_USAGE: &[u8] = b"\x60\x86\x48\x01\x86\xf9\x66\xad\xca\x7b\x01\x01";
+    /// 2.5.29.37.0
+    pub(super) const ANY_KEY_USAGE: &[u8] = b"\x55\x1d\x25\x00";
+    /// 1.2.840.113549.1.5.13
+    pub(super) const PBES2: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0d";
+    /// 1.2.840.113549.1.5.12
+    pub(super) const PBKDF2: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0c";
+    /// 1.2.840.113549.2.9
+    pub(super) const HMAC_SHA256: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x02\x09";
+    /// 2.16.840.1.101.3.4.1.42
+    pub(super) const AES_256_CBC: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x01\x2a";
+    /// 2.16.840.1.101.3.4.2.1
+    pub(super) const SHA256: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x02\x01";
+}
+
+/// The NULL that some algorithms have in the place of parameters.
+const NULL: &[u8] = &[0x05, 0x00];
+/// What ties the key to its certificate.
+const LOCAL_KEY: &[u8] = &[1];
+
+/// A PKCS#12 file could not be made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Pkcs12Error {
+    /// Java opens no file without one.
+    #[error("the first line of the password's file is empty: a PKCS#12 file needs a password")]
+    NoPassword,
+    /// The cryptographic library refused.
+    #[error("the PKCS#12 file could not be made: the cryptographic library refused")]
+    Refused,
+}
+
+impl From<Unspecified> for Pkcs12Error {
+    fn from(_: Unspecified) -> Self {
+        Self::Refused
+    }
+}
+
+/// The file of a leaf. The alias of its key is the service, those of the roots are `root-1` and so on.
+pub(super) fn encode(contents: &Contents, service: &Name, password: &str) -> Result<Zeroizing<Vec<u8>>, Pkcs12Error> {
+    if password.is_empty() {
+        return Err(Pkcs12Error::NoPassword);
+    }
+    if !password.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
+        // OpenSSL opens it, so who has such a password already keeps his files fresh.
+        log::warn!(
+            %service,
+            "the password of the PKCS#12 file has other characters than those of ASCII, and Java opens no such file: take letters without \
+             accents, digits and signs"
+        );
+    }
+    let own =
+        [friendly_name(service.as_str()), attribute(id::LOCAL_KEY_ID, &element(tag::OCTETS, &[LOCAL_KEY]))].concat();
+    let mut bags = bag(id::SHROUDED_KEY_BAG, &shrouded(contents.key.expose_pkcs8(), password)?, &own);
+    bags.extend(certificate(&contents.leaf, &own));
+    // Before the roots: Java takes the first certificate of a name to complete the chain, and a bridge has the name of a root.
+    contents.chain.iter().for_each(|issuer| bags.extend(certificate(issuer, &[])));
+    let trusted = attribute(id::TRUSTED_KEY_USAGE, &element(tag::IDENTIFIER, &[id::ANY_KEY_USAGE]));
+    for (number, root) in (1..).zip(&contents.roots) {
+        bags.extend(certificate(root, &[friendly_name(&format!("root-{number}")), trusted.clone()].concat()));
+    }
+    let safe = element(tag::SEQUENCE, &[&data(&element(tag::SEQUENCE, &[&bags]))]);
+    let salt = random::<SALT_BYTES>()?;
+    let mac = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &*mac_key(password, &salt)), &safe);
+    let digest = element(tag::SEQUENCE, &[&algorithm(id::SHA256, NULL), &element(tag::OCTETS, &[mac.as_ref()])]);
+    let mac = element(tag::SEQUENCE, &[&digest, &element(tag::OCTETS, &[&salt]), &iterations()]);
+    Ok(Zeroizing::new(element(tag::SEQUENCE, &[&element(tag::INTEGER, &[&[3]]), &data(&safe), &mac])))
+}
+
+/// The key under the password, by PBES2 (RFC 8018 section 6.2).
+fn shrouded(key: &[u8], password: &str) -> Result<Vec<u8>, Pkcs12Error> {
+    let salt = random::<SALT_BYTES>()?;
+    let mut derived = Zeroizing::new([0; KEY_BYTES]);
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &salt, password.as_bytes(), &mut *derived);
+    let cipher = PaddedBlockEncryptingKey::cbc_pkcs7(UnboundCipherKey::new(&AES_256, &*derived)?)?;
+    // With room for the padding, so that no copy of the key stays behind.
+    let mut encrypted = Vec::with_capacity(key.len() + KEY_BYTES);
+    encrypted.extend_from_slice(key);
+    let DecryptionContext::Iv128(start) = cipher.encrypt(&mut encrypted)? else { return Err(Pkcs12Error::Refused) };
+    let derivation = [element(tag::OCTETS, &[&salt]), iterations(), algorithm(id::HMAC_SHA256, NULL)].concat();
+    let derivation = algorithm(id::PBKDF2, &element(tag::SEQUENCE, &[&derivation]));
+    let encryption = algorithm(id::AES_256_CBC, &element(tag::OCTETS, &[start.as_ref()]));
+    let scheme = algorithm(id::PBES2, &element(tag::SEQUENCE, &[&derivation, &encryption]));
+    Ok(element(tag::SEQUENCE, &[&scheme, &element(tag::OCTETS, &[&encrypted])]))
+}
+
+/// The key of the MAC by appendix B.2, whose first block is all that is needed of it.
+fn mac_key(password: &str, salt: &[u8]) -> Zeroizing<[u8; KEY_BYTES]> {
+    let text: Zeroizing<Vec<u8>> =
+        Zeroizing::new(password.encode_utf16().chain([0]).flat_map(u16::to_be_bytes).collect());
+    let repeated = |bytes: &[u8]| {
+        let whole = bytes.len().next_multiple_of(BLOCK_BYTES);
+        Zeroizing::new(bytes.iter().copied().cycle().take(whole).collect::<Vec<u8>>())
+    };
+    let first = Sha256::new().chain_update([FOR_MAC; BLOCK_BYTES]).chain_update(&*repeated(salt));
+    let mut key: [u8; KEY_BYTES] = first.chain_update(&*repeated(&text)).finalize().into();
+    for _ in 1..ITERATIONS.get() {
+        key = Sha256::digest(key).into();
+    }
+    Zeroizing::new(key)
+}
+
+fn random<const BYTES: usize>() -> Result<[u8; BYTES], Unspecified> {
+    let mut bytes = [0; BYTES];
+    rand::fill(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn certificate(certificate: &Der, attributes: &[u8]) -> Vec<u8> {
+    let value = element(tag::EXPLICIT, &[&element(tag::OCTETS, &[certificate.as_bytes()])]);
+    let value = element(tag::SEQUENCE, &[&element(tag::IDENTIFIER, &[id::X509_CERTIFICATE]), &value]);
+    bag(id::CERTIFICATE_BAG, &value, attributes)
+}
+
+fn bag(kind: &[u8], value: &[u8], attributes: &[u8]) -> Vec<u8> {
+    let attributes = if attributes.is_empty() { Vec::new() } else { element(tag::SET, &[attributes]) };
+    element(tag::SEQUENCE, &[&element(tag::IDENTIFIER, &[kind]), &element(tag::EXPLICIT, &[value]), &attributes])
+}
+
+fn friendly_name(name: &str) -> Vec<u8> {
+    let text: Vec<u8> = name.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    attribute(id::FRIENDLY_NAME, &element(tag::BMP_TEXT, &[&text]))
+}
+
+fn attribute(kind: &[u8], value: &[u8]) -> Vec<u8> {
+    element(tag::SEQUENCE, &[&element(tag::IDENTIFIER, &[kind]), &element(tag::SET, &[value])])
+}
+
+fn algorithm(kind: &[u8], parameters: &[u8]) -> Vec<u8> {
+    element(tag::SEQUENCE, &[&element(tag::IDENTIFIER, &[kind]), parameters])
+}
+
+fn data(content: &[u8]) -> Vec<u8> {
+    let content = element(tag::EXPLICIT, &[&element(tag::OCTETS, &[content])]);
+    element(tag::SEQUENCE, &[&element(tag::IDENTIFIER, &[id::DATA]), &content])
+}
+
+/// As an INTEGER: the first bit of the two octets of 10,000 is zero.
+fn iterations() -> Vec<u8> {
+    let [.., high, low] = ITERATIONS.get().to_be_bytes();
+    element(tag::INTEGER, &[&[high, low]])
+}

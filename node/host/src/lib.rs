@@ -1,0 +1,21 @@
+//! What every process of carrack has on its host: settings, the data directory, keys, TLS, sockets, logs and metrics.
+
+#![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
+
+pub mod config;
+pub mod data_directory;
+pub mod http_date;
+pub mod jitter;
+pub mod jwt;
+pub mod keys;
+pub mod leaf_files;
+pub mod local_sockets;
+pub mod log;
+pub mod machine;
+pub mod network;
+pub mod open_files;
+#[cfg(test)]
+mod printed;
+pub mod telemetry;
+pub mod tls;
+pub mod written_text;

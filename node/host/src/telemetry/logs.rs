@@ -1,0 +1,158 @@
+//! Log lines: for people on a terminal, one JSON object a line otherwise, on standard error.
+
+use std::{
+    io::{self, IsTerminal},
+    sync::OnceLock,
+};
+
+use tracing_subscriber::{
+    EnvFilter,
+    filter::ParseError,
+    fmt::MakeWriter,
+    layer::{Filter, Layer, SubscriberExt},
+    registry::Registry,
+    reload,
+    util::SubscriberInitExt,
+};
+
+use crate::config::{LogFormat, LogSettings, key::LOG_VARIABLE};
+
+/// The variable that overrides the configured filter: `info`, `debug`, `info,carrack_raft=debug`.
+pub const FILTER_VARIABLE: &str = LOG_VARIABLE;
+
+/// Log lines could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum LogsError {
+    /// The filter is none.
+    #[error("`{filter}` is no log filter: expected a level such as `info`, or `info,carrack_raft=debug`")]
+    BadFilter {
+        /// What was given.
+        filter: String,
+        /// What is wrong with it.
+        source: ParseError,
+    },
+    /// Something else in this process logs already.
+    #[error("log lines are set up already")]
+    AlreadySet(#[source] tracing_subscriber::util::TryInitError),
+    /// There are no log lines that could change.
+    #[error("log lines are not set up")]
+    NotSet,
+}
+
+/// The filter of this process, which can be replaced.
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+
+/// Sets up log lines for the whole process, once. `variable` is the value of [`FILTER_VARIABLE`].
+pub fn init(settings: &LogSettings, variable: Option<&str>) -> Result<(), LogsError> {
+    let form = resolve(settings.format, io::stderr().is_terminal());
+    let (filter, handle) = reload::Layer::new(filter(variable.unwrap_or(&settings.level))?);
+    let layer = layer(form, filter, io::stderr);
+    tracing_subscriber::registry().with(layer).try_init().map_err(LogsError::AlreadySet)?;
+    FILTER.get_or_init(|| handle);
+    Ok(())
+}
+
+/// Changes what is written from now on.
+pub fn set_level(level: &str) -> Result<(), LogsError> {
+    let filter = filter(level)?;
+    match FILTER.get().map(|handle| handle.reload(filter)) {
+        Some(Ok(())) => Ok(()),
+        Some(Err(_)) | None => Err(LogsError::NotSet),
+    }
+}
+
+fn filter(text: &str) -> Result<EnvFilter, LogsError> {
+    let filter = EnvFilter::builder().parse(text);
+    let filter = filter.map_err(|source| LogsError::BadFilter { filter: text.into(), source })?;
+    // It calls each mechanism of an HSM that it does not know an error.
+    let quiet = format!("{PKCS11}=off").parse();
+    Ok(match quiet {
+        Ok(quiet) if !text.contains(PKCS11) => filter.add_directive(quiet),
+        _ => filter,
+    })
+}
+
+/// The library through which HSMs are reached.
+const PKCS11: &str = "cryptoki";
+
+/// The form that `Auto` stands for.
+fn resolve(format: LogFormat, is_terminal: bool) -> LogFormat {
+    match format {
+        LogFormat::Auto if is_terminal => LogFormat::Pretty,
+        LogFormat::Auto => LogFormat::Json,
+        chosen => chosen,
+    }
+}
+
+fn layer<W>(
+    form: LogFormat,
+    filter: impl Filter<Registry> + Send + Sync + 'static,
+    writer: W,
+) -> Box<dyn Layer<Registry> + Send + Sync>
+where
+    W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+{
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
+    match form {
+        LogFormat::Json => lines.json().flatten_event(true).with_current_span(true).with_filter(filter).boxed(),
+        LogFormat::Auto | LogFormat::Pretty => lines.compact().with_filter(filter).boxed(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct Written(Arc<Mutex<Vec<u8>>>);
+
+    impl io::Write for Written {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().unwrap().extend_from_slice(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn lines_of(form: LogFormat, level: &str) -> String {
+        let written = Written::default();
+        let sink = written.clone();
+        let filter = filter(level).unwrap();
+        let subscriber = tracing_subscriber::registry().with(layer(form, filter, move || sink.clone()));
+        tracing::subscriber::with_default(subscriber, || {
+            crate::log::info!(node = 3, "a server joined");
+            tracing::debug!("unimportant");
+        });
+        let bytes = written.0.lock().unwrap().clone();
+        String::from_utf8(bytes).unwrap()
+    }
+
+    #[test]
+    fn json_lines_have_their_fields_at_the_top() {
+        let text = lines_of(LogFormat::Json, "info");
+        assert_eq!(text.lines().count(), 1);
+        let line: serde_json::Value = serde_json::from_str(&text).unwrap();
+        assert_eq!((&line["level"], &line["message"]), (&"INFO".into(), &"a server joined".into()));
+        assert_eq!(line["node"], 3);
+        assert_eq!(line["target"], "carrack::telemetry::logs::tests");
+    }
+
+    #[test]
+    fn the_filter_decides_what_is_written() {
+        assert_eq!(lines_of(LogFormat::Pretty, "debug").lines().count(), 2);
+        assert_eq!(lines_of(LogFormat::Pretty, "warn"), "");
+        assert!(matches!(filter("info,=,,["), Err(LogsError::BadFilter { .. })));
+    }
+
+    #[test]
+    fn auto_is_pretty_on_a_terminal_only() {
+        assert_eq!(resolve(LogFormat::Auto, true), LogFormat::Pretty);
+        assert_eq!(resolve(LogFormat::Auto, false), LogFormat::Json);
+        assert_eq!(resolve(LogFormat::Json, true), LogFormat::Json);
+    }
+}

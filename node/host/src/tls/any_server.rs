@@ -1,0 +1,110 @@
+//! Dials a server without knowing which one answers, and says who it is by its certificate: one of this datacenter, or of another one that
+//! is trusted.
+
+use std::{io, sync::Arc};
+
+use carrack_authority::{time::Timestamp, x509::ServerId};
+use carrack_raft::ports::BoxedStream;
+use rustls::pki_types::CertificateDer;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::{
+    CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT,
+    client::{any_name, timed_out},
+    clock::TlsClock,
+    config::{Alpn, client, mutual_client},
+    identity::ServerIdentity,
+    peer::{Acceptance, PeerRefusal, VerifiedServer},
+    rule::{PeerRule, PeerSide, Verifier},
+    trust::ServerTrust,
+    verifier::{MemberVerifier, read_server},
+    wan_trust::WanTrust,
+    wan_verifier::WanVerifier,
+};
+use crate::network::Network;
+
+/// Dials the port of agents of whichever server is there. It shows this server's certificate.
+#[derive(Clone)]
+pub struct AnyServerDialer {
+    network: Arc<dyn Network>,
+    connector: TlsConnector,
+    rule: Arc<AnyServer>,
+    clock: TlsClock,
+}
+
+impl AnyServerDialer {
+    pub fn new(
+        network: Arc<dyn Network>,
+        identity: Arc<ServerIdentity>,
+        trust: &Arc<ServerTrust>,
+        wan_trust: &Arc<WanTrust>,
+        clock: TlsClock,
+    ) -> Self {
+        let members = MemberVerifier::new(trust.clone(), None);
+        let others = WanVerifier::new(wan_trust.clone(), None);
+        let rule = Arc::new(AnyServer { trust: trust.clone(), members, others });
+        let connector = TlsConnector::from(mutual_client(identity, rule.clone(), &clock));
+        Self { network, connector, rule, clock }
+    }
+
+    /// Connects to `host:port`, and says who answers there.
+    pub async fn dial(&self, address: &str) -> io::Result<(BoxedStream, ServerId)> {
+        let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
+        let connecting = self.connector.connect(any_name(), stream);
+        let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)??;
+        let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let verified = self.rule.verify(presented, self.clock.now(), PeerSide::Server);
+        let server = verified.map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))?;
+        Ok((Box::new(stream), server.id))
+    }
+}
+
+/// Who says to be at `host:port`. Nothing vouches for it: whoever asks knows no CA yet, and only refuses something because of the answer.
+pub async fn who_answers(network: &dyn Network, clock: &TlsClock, address: &str) -> io::Result<ServerId> {
+    let connector = TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(AnyName)), clock, Alpn::Http2, None)));
+    let stream = timeout(CONNECT_TIMEOUT, network.connect(address)).await.map_err(timed_out)??;
+    let stream = timeout(HANDSHAKE_TIMEOUT, connector.connect(any_name(), stream)).await.map_err(timed_out)??;
+    let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let named = read_server(presented, PeerSide::Server);
+    named.map(|(_, id)| id).map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))
+}
+
+/// Whoever names a server in its certificate.
+#[derive(Debug)]
+struct AnyName;
+
+impl PeerRule for AnyName {
+    fn verify(
+        &self,
+        presented: &[CertificateDer<'_>],
+        _now: Timestamp,
+        side: PeerSide,
+    ) -> Result<VerifiedServer, PeerRefusal> {
+        let (facts, id) = read_server(presented, side)?;
+        Ok(VerifiedServer { id, acceptance: Acceptance::Certificate { not_after: facts.not_after } })
+    }
+}
+
+/// The rule of the one cluster that the certificate names.
+#[derive(Debug)]
+struct AnyServer {
+    trust: Arc<ServerTrust>,
+    members: MemberVerifier,
+    others: WanVerifier,
+}
+
+impl PeerRule for AnyServer {
+    fn verify(
+        &self,
+        presented: &[CertificateDer<'_>],
+        now: Timestamp,
+        side: PeerSide,
+    ) -> Result<VerifiedServer, PeerRefusal> {
+        let (_, id) = read_server(presented, side)?;
+        match self.trust.current().is_some_and(|trust| trust.servers.cluster == id.cluster) {
+            true => self.members.verify(presented, now, side),
+            false => self.others.verify(presented, now, side),
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! A service account, and how the token of its login remembers it: in the description, beside what Consul writes there.
+
+use std::fmt;
+
+use serde_json::{Map, Value};
+
+/// How the description of a login's token begins; Consul's words.
+pub const DESCRIPTION: &str = "token created via login";
+/// Where it says whose login it was: `namespace/name`.
+const ACCOUNT: &str = "serviceaccount";
+const UID: &str = "serviceaccount.uid";
+/// What stands before the namespace and name of a service account where Kubernetes names a user.
+const USER: &str = "system:serviceaccount:";
+
+/// A service account.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Account {
+    pub namespace: String,
+    pub name: String,
+    /// Another one after it was deleted and made again.
+    pub uid: String,
+}
+
+impl Account {
+    /// The account behind a user's name, if Kubernetes could have it.
+    pub(super) fn of_user(username: &str, uid: &str) -> Option<Self> {
+        let (namespace, name) = username.strip_prefix(USER)?.split_once(':')?;
+        Self::new(namespace, name, uid)
+    }
+
+    /// Its names go into paths: they are DNS labels, with dots between them in the name.
+    fn new(namespace: &str, name: &str, uid: &str) -> Option<Self> {
+        let are_names = is_namespace(namespace) && name.len() <= 253 && name.split('.').all(is_label);
+        let is_uid = !uid.is_empty() && uid.len() <= 64 && uid.bytes().all(|byte| byte.is_ascii_graphic());
+        let own = |text: &str| text.to_owned();
+        (are_names && is_uid).then(|| Self { namespace: own(namespace), name: own(name), uid: own(uid) })
+    }
+
+    /// What clients cannot say of themselves in a login's `Meta`.
+    pub const NOTED: [&str; 2] = [ACCOUNT, UID];
+
+    /// Notes it among what a description says.
+    pub fn note(&self, meta: &mut Map<String, Value>) {
+        meta.insert(ACCOUNT.into(), format!("{}/{}", self.namespace, self.name).into());
+        meta.insert(UID.into(), self.uid.clone().into());
+    }
+
+    /// The account that a description notes.
+    pub fn noted(description: &str) -> Option<Self> {
+        let meta = description.strip_prefix(DESCRIPTION)?.strip_prefix(": ")?;
+        let meta: Map<String, Value> = serde_json::from_str(meta).ok()?;
+        let (namespace, name) = meta.get(ACCOUNT)?.as_str()?.split_once('/')?;
+        Self::new(namespace, name, meta.get(UID)?.as_str()?)
+    }
+}
+
+fn is_label(text: &str) -> bool {
+    let is_inside = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    !text.is_empty() && text.bytes().all(is_inside)
+}
+
+/// Whether Kubernetes could have a namespace of this name.
+pub fn is_namespace(text: &str) -> bool {
+    text.len() <= 63 && is_label(text)
+}
+
+impl fmt::Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the service account {} of the namespace {}", self.name, self.namespace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_kubernetes_can_name_so_is_an_account() {
+        let uid = "8f7b2c1d-0000-4000-8000-1234567890ab";
+        let web = Account::of_user("system:serviceaccount:shop:web", uid).unwrap();
+        assert_eq!(web.to_string(), "the service account web of the namespace shop");
+        assert!(Account::of_user("system:serviceaccount:shop:web.v2", uid).is_some());
+        for user in [
+            "system:admin",
+            "web",
+            "system:serviceaccount:shop",
+            "system:serviceaccount:shop:",
+            "system:serviceaccount::web",
+            "system:serviceaccount:shop:web:api",
+            "system:serviceaccount:..:web",
+            "system:serviceaccount:shop:..",
+            "system:serviceaccount:shop:../../secrets",
+            "system:serviceaccount:shop:web%2f",
+            "system:serviceaccount:shop:Web",
+        ] {
+            assert_eq!(Account::of_user(user, uid), None, "{user}");
+        }
+        assert_eq!(Account::of_user("system:serviceaccount:shop:web", ""), None);
+    }
+
+    #[test]
+    fn a_description_remembers_the_account_beside_what_the_client_says() {
+        let web = Account::of_user("system:serviceaccount:shop:web", "u1").unwrap();
+        let mut meta = Map::from_iter([("pod".to_owned(), Value::from("web-1"))]);
+        web.note(&mut meta);
+        let description = format!("{DESCRIPTION}: {}", Value::Object(meta));
+        assert_eq!(
+            description,
+            r#"token created via login: {"pod":"web-1","serviceaccount":"shop/web","serviceaccount.uid":"u1"}"#
+        );
+        assert_eq!(Account::noted(&description), Some(web));
+        for other in
+            [DESCRIPTION, "noted", "token created via login: {\"pod\":\"web-1\"}", "token created via login: x"]
+        {
+            assert_eq!(Account::noted(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Whether the reviewer may do what it is for, and what an operator applies if not.
+
+use carrack_authority::spiffe::Name;
+use reqwest::StatusCode;
+
+use super::{
+    Kubernetes, Trouble,
+    account::Account,
+    bodies::{AccessReviewed, ResourceAttributes, SelfSubjectAccessReview},
+    server::post,
+    settings::Settings,
+    subject,
+};
+
+/// What a reviewer does.
+pub(super) const NEEDED: [ResourceAttributes; 2] = [
+    ResourceAttributes { verb: "create", group: "authentication.k8s.io", resource: "tokenreviews" },
+    ResourceAttributes { verb: "get", group: "", resource: "serviceaccounts" },
+];
+
+impl Kubernetes {
+    /// Refuses a reviewer that Kubernetes does not know, or that can review nothing. Who may look at service accounts in some namespaces
+    /// alone is good for those: then the answer is what to apply for the others.
+    pub async fn check_reviewer(&self, method: &Name, settings: &Settings) -> Result<Option<String>, Trouble> {
+        let reviewer = self.reviewer(method, settings).await?;
+        let mut missing = Vec::new();
+        for right in NEEDED {
+            let body = SelfSubjectAccessReview::of(right);
+            let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+            let asked = (path, post(&body)?);
+            let answer = reviewer.server.ask(asked, &reviewer.token, reviewer.deadline).await?;
+            if answer.status == StatusCode::FORBIDDEN {
+                // Who may not even ask finds out at the first login.
+                return Err(Trouble::Away("it does not say what the reviewer may do".into()));
+            }
+            reviewer.expect(answer.status, "create selfsubjectaccessreviews")?;
+            let reviewed: AccessReviewed = answer.read("SelfSubjectAccessReview")?;
+            if !reviewed.status.allowed {
+                missing.push(right);
+            }
+        }
+        match missing[..] {
+            [] => Ok(None),
+            [ResourceAttributes { resource: "serviceaccounts", .. }] => {
+                Ok(Some(what_to_apply(&missing, &reviewer.token)))
+            }
+            _ => Err(Trouble::Reviewer(what_to_apply(&missing, &reviewer.token))),
+        }
+    }
+}
+
+pub(super) fn what_to_apply(missing: &[ResourceAttributes], token: &str) -> String {
+    let missing: Vec<String> = missing.iter().map(|right| format!("{} {}", right.verb, right.resource)).collect();
+    let account = subject(token).and_then(|user| Account::of_user(&user, "any"));
+    let (namespace, name) = account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |it| (it.namespace, it.name));
+    format!(
+        "its account may not {} in every namespace of Kubernetes. Apply this with `kubectl apply -f -`, then write the auth method again:
+
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: carrack-reviewer
+rules:
+- apiGroups: [authentication.k8s.io]
+  resources: [tokenreviews]
+  verbs: [create]
+- apiGroups: [\"\"]
+  resources: [serviceaccounts]
+  verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: carrack-reviewer
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: carrack-reviewer
+subjects:
+- kind: ServiceAccount
+  namespace: {namespace}
+  name: {name}
+",
+        missing.join(", nor ")
+    )
+}

@@ -1,0 +1,6 @@
+//! The platforms that say who a workload is, as this server asks them.
+
+pub mod api;
+pub mod kubernetes;
+pub mod remote;
+pub(crate) mod text_file;

@@ -1,0 +1,83 @@
+//! What is sealed follows the servers: a new one gets its slots before it is promoted, a removed one loses them.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command, WatchKey,
+    outside::{OutsideProvider, RequestedRoot},
+    plan::{
+        renew::LOOK_AGAIN,
+        seal::{Reseal, Sealed, plan},
+    },
+    root::Ca,
+};
+use carrack_outside::provider::{BuiltinProvider, SealTo};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::task::{Runs, Step, StepError, Task, propose};
+
+/// Keeps root keys and the settings of CA providers openable by each server, and by no other.
+pub struct SealTask {
+    pub replica: Replica,
+    pub builtin: Arc<BuiltinProvider>,
+}
+
+impl Task for SealTask {
+    fn name(&self) -> &'static str {
+        "seal root keys"
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[
+            WatchKey::Members,
+            WatchKey::Roots(Ca::Mesh),
+            WatchKey::Roots(Ca::Server),
+            WatchKey::CaConfig,
+            WatchKey::Rotation,
+        ]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let reseals = plan(&observed.state);
+            if reseals.is_empty() {
+                return Ok(Step::Idle(LOOK_AGAIN));
+            }
+            for reseal in reseals {
+                self.reseal(reseal).await?;
+            }
+            Ok(Step::Acted)
+        }
+        .boxed()
+    }
+}
+
+impl SealTask {
+    async fn reseal(&self, reseal: Reseal) -> Result<(), StepError> {
+        let Some(former) = reseal.sealed.key() else { return Ok(()) };
+        let seal_to = SealTo { slots: reseal.slots, recovery: reseal.recovery };
+        let anew = self.builtin.reseal(former, &seal_to).map_err(|error| format!("{}: {error}", reseal.sealed))?;
+        let command = match reseal.sealed {
+            Sealed::Root(ca, root) => {
+                Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }
+            }
+            Sealed::Provider(provider) => {
+                let (expected, provider) = (provider.modified, OutsideProvider::clone(&provider));
+                let provider = Box::new(OutsideProvider { settings: anew, ..provider });
+                Command::PutOutsideProvider { expected, provider }
+            }
+            Sealed::RequestedRoot(requested) => {
+                let (expected, requested) = (requested.modified, RequestedRoot::clone(&requested));
+                let requested = Box::new(RequestedRoot { sealed_key: Some(anew), ..requested });
+                Command::PutRequestedRoot { expected, requested }
+            }
+        };
+        propose(&self.replica, command).await?;
+        Ok(())
+    }
+}

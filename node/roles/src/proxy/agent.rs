@@ -1,0 +1,238 @@
+//! What the proxy has from the agent of its host: its leaf and the roots as they change, and the decisions about its clients.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    key::Der,
+    spiffe::{Name, SpiffeId, SpiffePath},
+    time::Timestamp,
+    x509::{
+        der,
+        pem::{encode, encode_certificates},
+    },
+};
+use carrack_host::{
+    keys::{
+        aws_lc::AwsLcKeyMaker,
+        secret::{KeyMaker, SecretKey},
+        server_keys::ServerCredential,
+    },
+    log,
+    tls::{
+        clock::TlsClock,
+        mesh::{Mesh, MeshPeer},
+    },
+};
+use carrack_proto::{
+    envoy_auth::{AttributeContext, CheckRequest, Peer, authorization_client::AuthorizationClient},
+    socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
+    workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
+};
+use carrack_raft::error_chain::chain_of;
+use tokio::{sync::watch, time::sleep};
+use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
+
+use super::ProxyPorts;
+use crate::server::grpc_client::{connect, reason, within};
+
+/// Where a question to the agent may name the service, if its proxy serves several.
+pub const SERVICE: &str = "carrack.service";
+/// In the question about a connection that was decided on before: it is none more.
+pub const AGAIN: &str = "carrack.again";
+/// Before the agent is asked again after it has not answered.
+const RETRY: Duration = Duration::from_millis(500);
+/// How long the agent may take to decide: longer than it asks its server.
+const DECIDED_WITHIN: Duration = Duration::from_secs(8);
+
+/// The agent, as one proxy sees it.
+pub(super) struct Agent {
+    socket: PathBuf,
+    /// Which service it is to be, if it may be several.
+    wanted: Option<Name>,
+    ports: ProxyPorts,
+    mesh: Mesh,
+    /// The service that it is, once it has a leaf.
+    service: watch::Sender<Option<Name>>,
+    /// The connection, while the agent answers.
+    channel: watch::Sender<Option<Channel>>,
+    /// Why there was none the last time.
+    trouble: Mutex<String>,
+}
+
+/// What the agent says about a client.
+pub(super) struct Verdict {
+    pub(super) is_allowed: bool,
+    pub(super) reason: String,
+}
+
+impl Agent {
+    pub(super) fn new(socket: PathBuf, wanted: Option<Name>, ports: ProxyPorts) -> Self {
+        let clock = ports.wall_clock.clone();
+        let mesh = Mesh::new(TlsClock::new(move || clock.now()));
+        let (service, channel) = (watch::Sender::new(None), watch::Sender::new(None));
+        Self { socket, wanted, ports, mesh, service, channel, trouble: Mutex::default() }
+    }
+
+    pub(super) fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
+    /// The service that this proxy is; waits for its leaf.
+    pub(super) async fn service(&self) -> Name {
+        let mut service = self.service.subscribe();
+        loop {
+            if let Some(service) = service.borrow_and_update().clone() {
+                return service;
+            }
+            // Its sender is this agent's own.
+            drop(service.changed().await);
+        }
+    }
+
+    /// Follows leaf and roots. While the agent does not answer, the proxy continues with those that it has.
+    pub(super) async fn follow(&self) {
+        let mut said = String::new();
+        loop {
+            let why = match self.follow_once(&mut said).await {
+                Ok(()) => "it has ended the stream".to_owned(),
+                Err(status) => reason(&status),
+            };
+            self.trouble().clone_from(&why);
+            self.channel.send_replace(None);
+            if why != said {
+                let socket = self.socket.display();
+                log::warn!("the agent at {socket} gives this proxy no leaf, and is asked again: {why}");
+                said = why;
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    fn trouble(&self) -> MutexGuard<'_, String> {
+        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn follow_once(&self, said: &mut String) -> Result<(), Status> {
+        let (path, sockets) = (self.socket.clone(), self.ports.sockets.clone());
+        let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
+        let channel = channel.map_err(|error| Status::unavailable(chain_of(&error)))?;
+        let mut request = Request::new(X509svidRequest {});
+        request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
+        let mut answers = SpiffeWorkloadApiClient::new(channel.clone()).fetch_x509svid(request).await?.into_inner();
+        while let Some(answer) = answers.message().await? {
+            self.take(answer.svids)?;
+            said.clear();
+            if self.channel.borrow().is_none() {
+                self.channel.send_replace(Some(channel.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes over the leaf of the wanted service.
+    fn take(&self, svids: Vec<X509svid>) -> Result<(), Status> {
+        let is_it = |svid: &X509svid| {
+            let service = service_of(&svid.spiffe_id);
+            service.filter(|service| self.wanted.as_ref().is_none_or(|wanted| wanted == service))
+        };
+        let names: Vec<String> = svids.iter().map(|svid| svid.spiffe_id.clone()).collect();
+        let mut fitting = svids.into_iter().filter_map(|svid| Some((is_it(&svid)?, svid)));
+        let (service, svid) = match (fitting.next(), fitting.next()) {
+            (Some(only), None) => only,
+            (Some(_), Some(_)) => {
+                let names = names.join(", ");
+                return Err(Status::failed_precondition(format!(
+                    "this program may be {names}: choose one with --service"
+                )));
+            }
+            (None, _) => {
+                let wanted = self.wanted.as_ref().map(ToString::to_string).unwrap_or_default();
+                return Err(Status::failed_precondition(format!(
+                    "this program is {}, not {wanted}. A binding rule that came after its login counts from the next one on: delete the login's \
+                     token, which `carrack acl token list` shows",
+                    names.join(", ")
+                )));
+            }
+        };
+        let wrong = |error: &dyn std::error::Error| Status::internal(chain_of(error));
+        let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
+        let chain_pem = encode_certificates(&certificates(&svid.x509_svid)?);
+        let credential = ServerCredential { key: key(&svid)?, chain_pem };
+        let taken = self.mesh.take(&credential, certificates(&svid.bundle)?, id.trust_domain);
+        taken.map_err(|error| wrong(&error))?;
+        self.service.send_if_modified(|known| known.replace(service.clone()) != Some(service));
+        Ok(())
+    }
+
+    /// Asks whether a client may reach the service.
+    /// `is_open`: it was let in before.
+    pub(super) async fn decide(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
+        let away =
+            || Status::unavailable(format!("the agent of this host gives this proxy no leaf: {}", self.trouble()));
+        let channel = self.channel.borrow().clone().ok_or_else(away)?;
+        let certificate = in_url(&encode_certificates(&peer.chain));
+        let again = is_open.then(|| (AGAIN.to_owned(), String::new()));
+        let context_extensions = again.into_iter().chain([(SERVICE.to_owned(), service.to_string())]).collect();
+        let attributes = AttributeContext {
+            source: Some(Peer { principal: peer.id.to_string(), certificate }),
+            context_extensions,
+            ..AttributeContext::default()
+        };
+        let question = CheckRequest { attributes: Some(attributes) };
+        let mut client = AuthorizationClient::new(channel);
+        let answer = within(DECIDED_WITHIN, question, |request| client.check(request)).await?;
+        let status = answer.status.unwrap_or_default();
+        Ok(Verdict { is_allowed: status.code == 0, reason: status.message })
+    }
+
+    /// Says when clients that were let in have to be asked about again.
+    pub(super) async fn changes(&self, service: &Name) -> Result<Streaming<Change>, Status> {
+        let mut channels = self.channel.subscribe();
+        // Its sender is this agent's own.
+        let channel = channels.wait_for(Option::is_some).await.ok().and_then(|channel| channel.clone());
+        let channel = channel.ok_or_else(|| Status::unavailable("this proxy ends"))?;
+        let question = ChangesRequest { service: service.to_string() };
+        Ok(ConnectionsClient::new(channel).changes(question).await?.into_inner())
+    }
+
+    /// The time by which leaves end.
+    pub(super) fn now(&self) -> Timestamp {
+        self.ports.wall_clock.now()
+    }
+}
+
+fn service_of(id: &str) -> Option<Name> {
+    match id.parse::<SpiffeId>().ok()?.path {
+        SpiffePath::Service { service, .. } => Some(service),
+        _ => None,
+    }
+}
+
+fn certificates(joined: &[u8]) -> Result<Vec<Der>, Status> {
+    der::split(joined).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn key(svid: &X509svid) -> Result<SecretKey, Status> {
+    let pem = zeroize::Zeroizing::new(encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key)));
+    AwsLcKeyMaker.import(&pem).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Text in URL encoding, as Envoy passes certificates on.
+fn in_url(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len() + text.len() / 8);
+    for byte in text.bytes() {
+        match byte {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => encoded.push(byte.into()),
+            // Writing to a string cannot fail.
+            _ => drop(std::fmt::Write::write_fmt(&mut encoded, format_args!("%{byte:02X}"))),
+        }
+    }
+    encoded
+}
+
+/// The agent of a proxy is asked by several tasks.
+pub(super) type SharedAgent = Arc<Agent>;

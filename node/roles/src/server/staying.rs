@@ -1,0 +1,70 @@
+//! Whether the datacenter can do without a server: the voters that would stay must be a majority of themselves that answers. If they
+//! are not, a removal could not be committed, and nothing after it either.
+
+use std::collections::BTreeSet;
+
+use carrack_authority::{State, id::NodeId};
+
+/// The voters that would stay without one of them, by name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Staying {
+    answering: usize,
+    silent: Vec<String>,
+}
+
+impl Staying {
+    /// Of these voters, those that would stay without `node`.
+    pub fn without(node: NodeId, state: &State, voters: &BTreeSet<NodeId>, answers: impl Fn(&NodeId) -> bool) -> Self {
+        let stay: Vec<&NodeId> = voters.iter().filter(|voter| **voter != node && voters.contains(&node)).collect();
+        let silent = stay.iter().filter(|voter| !answers(voter));
+        let silent: Vec<String> = silent.map(|voter| name(state, **voter)).collect();
+        Self { answering: stay.len() - silent.len(), silent }
+    }
+
+    /// Why the server must stay for now, and what to do about it; `None`: the others can do without it.
+    pub fn hold(&self) -> Option<String> {
+        let all = self.answering + self.silent.len();
+        let needed = all / 2 + 1;
+        if all == 0 || self.answering >= needed {
+            return None;
+        }
+        let silent = self.silent.join(", ");
+        Some(format!(
+            "of the {all} voters that would stay {needed} must answer, and only {} does: start {silent} again; if a server is lost for good, \
+             remove that one first",
+            self.answering
+        ))
+    }
+}
+
+/// The name of a server; one that is not recorded has its id as name.
+pub fn name(state: &State, node: NodeId) -> String {
+    state.member(node).map_or_else(|| node.to_string(), |member| member.name.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hold(voters: &[u64], answering: &[u64], leaves: u64) -> Option<String> {
+        let voters = voters.iter().copied().map(NodeId).collect();
+        Staying::without(NodeId(leaves), &State::default(), &voters, |node| answering.contains(&node.0)).hold()
+    }
+
+    #[test]
+    fn a_sound_server_stays_while_another_one_of_three_is_off() {
+        let reason = hold(&[1, 2, 3], &[1, 2], 2).expect("server 1 alone is no majority of two");
+        assert!(
+            reason.contains("of the 2 voters that would stay 2 must answer, and only 1 does: start 3 again"),
+            "{reason}"
+        );
+        assert_eq!(hold(&[1, 2, 3], &[1, 2], 3), None, "the one that is off may go");
+        assert_eq!(hold(&[1, 2, 3], &[1, 2, 3], 2), None);
+    }
+
+    #[test]
+    fn who_has_no_vote_and_who_is_alone_are_not_held_here() {
+        assert_eq!(hold(&[1, 2, 3], &[1], 4), None, "a learner");
+        assert_eq!(hold(&[1], &[1], 1), None, "the state refuses the removal of the last server in its own words");
+    }
+}

@@ -1,0 +1,181 @@
+//! The text of the tokens with which servers, datacenters and agents join: a prefix with a version, and base64url of a JSON object.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_authority::{
+    id::Digest,
+    spiffe::{Name, TrustDomain},
+};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+/// The longest text: eleven servers' addresses fit.
+pub const TOKEN_TEXT_BYTES_MAX: usize = 8 * 1024;
+/// The random bytes of a token.
+pub const SECRET_BYTES: usize = 32;
+
+/// The secret of a token.
+pub type TokenSecret = Zeroizing<[u8; SECRET_BYTES]>;
+
+/// Text that is no token of the wanted kind.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadToken {
+    /// It does not begin as one.
+    #[error("a {kind} token begins with `{prefix}`; make one with `{command}`")]
+    Prefix {
+        /// Which kind of token was wanted.
+        kind: &'static str,
+        /// What it begins with.
+        prefix: &'static str,
+        /// The command that makes one.
+        command: &'static str,
+    },
+    /// It is too long.
+    #[error(
+        "the {kind} token has {bytes} bytes, at most {TOKEN_TEXT_BYTES_MAX} are possible: was more than the token pasted?"
+    )]
+    TooLong {
+        /// Which kind of token was wanted.
+        kind: &'static str,
+        /// Its length.
+        bytes: usize,
+    },
+    /// It was cut or changed.
+    #[error("the {kind} token is damaged ({reason}): was it cut when it was copied?")]
+    Damaged {
+        /// Which kind of token was wanted.
+        kind: &'static str,
+        /// What is wrong.
+        reason: String,
+    },
+}
+
+/// A kind of token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TokenKind {
+    /// What it is called.
+    pub kind: &'static str,
+    /// What it begins with; the number is the version of what follows.
+    pub(crate) prefix: &'static str,
+    /// The command that makes one.
+    pub command: &'static str,
+}
+
+/// What the tokens say. Each kind has its own of the optional parts.
+pub(crate) struct TokenParts {
+    pub secret: TokenSecret,
+    /// SHA-256 of the certificate of the server CA's root.
+    pub pin: Digest,
+    pub addresses: Vec<String>,
+    pub primary: Option<Name>,
+    pub trust_domain: Option<TrustDomain>,
+    pub datacenter: Name,
+    pub node: Option<Name>,
+}
+
+/// The JSON object. An older release refuses a field that it does not know.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields {
+    secret: String,
+    pin: String,
+    addresses: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    primary: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trust_domain: Option<String>,
+    datacenter: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
+}
+
+impl TokenKind {
+    /// The parts as text. It is a secret.
+    pub(crate) fn encode(self, parts: &TokenParts) -> Zeroizing<String> {
+        let fields = Fields {
+            secret: URL_SAFE_NO_PAD.encode(*parts.secret),
+            pin: parts.pin.to_string(),
+            addresses: parts.addresses.clone(),
+            primary: parts.primary.as_ref().map(ToString::to_string),
+            trust_domain: parts.trust_domain.as_ref().map(ToString::to_string),
+            datacenter: parts.datacenter.to_string(),
+            node: parts.node.as_ref().map(ToString::to_string),
+        };
+        let json = Zeroizing::new(serde_json::to_vec(&fields).expect("texts always fit JSON"));
+        Zeroizing::new(format!("{}{}", self.prefix, URL_SAFE_NO_PAD.encode(&*json)))
+    }
+
+    /// The parts of a text. Nothing of the text is in the error.
+    pub(crate) fn decode(self, text: &str) -> Result<TokenParts, BadToken> {
+        let text = text.trim();
+        if text.len() > TOKEN_TEXT_BYTES_MAX {
+            return Err(BadToken::TooLong { kind: self.kind, bytes: text.len() });
+        }
+        let Self { kind, prefix, command } = self;
+        let encoded = text.strip_prefix(prefix).ok_or(BadToken::Prefix { kind, prefix, command })?;
+        let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| self.damaged("it is not base64url"))?;
+        let fields = serde_json::from_slice(&Zeroizing::new(json));
+        let fields: Fields = fields.map_err(|_| self.damaged("its fields do not parse"))?;
+        if fields.addresses.is_empty() {
+            return Err(self.damaged("it names no server"));
+        }
+        let name = |what, text: &str| Name::parse(what, text).map_err(|error| self.damaged(&error.to_string()));
+        let trust_domain = fields.trust_domain.map(|text| text.parse()).transpose();
+        Ok(TokenParts {
+            secret: self.secret(&fields.secret)?,
+            pin: fields.pin.parse().map_err(|_| self.damaged("its pin does not parse"))?,
+            addresses: fields.addresses,
+            primary: fields.primary.map(|text| name("primary datacenter", &text)).transpose()?,
+            trust_domain: trust_domain.map_err(|_| self.damaged("its trust domain does not parse"))?,
+            datacenter: name("datacenter", &fields.datacenter)?,
+            node: fields.node.map(|text| name("node name", &text)).transpose()?,
+        })
+    }
+
+    /// One of the optional parts, which every token of this kind has.
+    pub(crate) fn own<T>(self, part: Option<T>) -> Result<T, BadToken> {
+        part.ok_or_else(|| self.damaged("a field is missing"))
+    }
+
+    fn secret(self, text: &str) -> Result<TokenSecret, BadToken> {
+        let secret = URL_SAFE_NO_PAD.decode(text).map_err(|_| self.damaged("its secret does not parse"))?;
+        let secret = Zeroizing::new(secret);
+        let secret = <[u8; SECRET_BYTES]>::try_from(&**secret);
+        secret.map(Zeroizing::new).map_err(|_| self.damaged("its secret has a wrong length"))
+    }
+
+    fn damaged(self, reason: &str) -> BadToken {
+        BadToken::Damaged { kind: self.kind, reason: reason.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fields_are_those_that_other_releases_read_and_write() {
+        let kind = TokenKind { kind: "join", prefix: "carrack-join-1.", command: "" };
+        let mut parts = TokenParts {
+            secret: Zeroizing::new([7; SECRET_BYTES]),
+            pin: Digest([9; 32]),
+            addresses: vec!["10.0.0.1:8503".into()],
+            primary: None,
+            trust_domain: None,
+            datacenter: Name::parse("datacenter", "dc2").unwrap(),
+            node: Some(Name::parse("node name", "b").unwrap()),
+        };
+        let json = |parts: &TokenParts| {
+            let text = kind.encode(parts);
+            String::from_utf8(URL_SAFE_NO_PAD.decode(text.strip_prefix(kind.prefix).unwrap()).unwrap()).unwrap()
+        };
+        let (secret, pin) = (URL_SAFE_NO_PAD.encode([7; SECRET_BYTES]), Digest([9; 32]));
+        let shared = format!(r#"{{"secret":"{secret}","pin":"{pin}","addresses":["10.0.0.1:8503"],"#);
+        assert_eq!(json(&parts), format!(r#"{shared}"datacenter":"dc2","node":"b"}}"#), "a join token");
+        parts.trust_domain = Some("example.org".parse().unwrap());
+        let agent = format!(r#"{shared}"trust_domain":"example.org","datacenter":"dc2","node":"b"}}"#);
+        assert_eq!(json(&parts), agent, "an agent token");
+        (parts.primary, parts.node) = (Some(Name::parse("datacenter", "dc1").unwrap()), None);
+        let federation = format!(r#"{shared}"primary":"dc1","trust_domain":"example.org","datacenter":"dc2"}}"#);
+        assert_eq!(json(&parts), federation, "a federation token");
+    }
+}

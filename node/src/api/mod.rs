@@ -1,7 +1,0 @@
-//! The edges: what clients of every kind see. Untrusted input becomes a verified type here, before it touches anything.
-
-pub mod grpc;
-pub mod http;
-pub(crate) mod proxies;
-pub(crate) mod socket;
-pub mod wan;
