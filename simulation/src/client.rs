@@ -13,7 +13,8 @@ use carrack_host::{
     },
 };
 use carrack_raft::ports::BoxedStream;
-use futures::{FutureExt, future::BoxFuture};
+use carrack_roles::server::grpc_client::connect;
+use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, client::conn::http1::SendRequest};
 use hyper_util::rt::TokioIo;
@@ -22,10 +23,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::timeout,
 };
-use tonic::{
-    Status,
-    transport::{Channel, Endpoint, Uri},
-};
+use tonic::{Status, transport::Channel};
 
 use crate::{
     invariants::seen::{Seen, Told},
@@ -222,7 +220,6 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     D: Fn() -> BoxFuture<'static, std::io::Result<S>> + Send + 'static,
 {
-    let connect = tower::service_fn(move |_: Uri| dial().map(|dialled| dialled.map(TokioIo::new)));
-    let endpoint = Endpoint::from_static("https://server.carrack.invalid");
-    endpoint.connect_with_connector(connect).await.map_err(|error| Status::unavailable(error.to_string()))
+    let dial = move || dial().map_ok(|stream| Box::new(stream) as BoxedStream);
+    connect(|endpoint| endpoint, dial).await.map_err(|error| Status::unavailable(error.to_string()))
 }

@@ -49,6 +49,7 @@ use carrack_roles::{
     },
     server::{agent_token::AgentTokenText, grpc_client::reason},
 };
+use futures::future::BoxFuture;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -170,7 +171,12 @@ pub struct Agent {
 
 impl Agent {
     /// Joins if it has not, and runs.
-    pub async fn start(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {
+    /// Boxed for the reason that [`crate::Server::start`] gives.
+    pub fn start(options: AgentOptions, ports: AgentPorts) -> BoxFuture<'static, Result<Self, AgentStartError>> {
+        Box::pin(Self::join_and_run(options, ports))
+    }
+
+    async fn join_and_run(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {
         if !options.http.ip().is_loopback() {
             return Err(AgentStartError::NotLoopback(options.http));
         }

@@ -7,6 +7,7 @@ use std::{
 
 use carrack_host::{config::Config, data_directory::DataDirectory, log};
 use carrack_roles::server::{ServerPorts, context::Context};
+use futures::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
@@ -44,8 +45,9 @@ pub(super) struct Tasks {
 
 impl Server {
     /// Starts a server, and answers when it listens. It issues as soon as the datacenter has a leader and it has an issuer.
-    pub async fn start(config: Config, start: Start, ports: ServerPorts) -> Result<Self, StartError> {
-        start::start(config, start, ports).await
+    /// Boxed, because an `async fn` is compiled in each crate that awaits it, with all that it starts.
+    pub fn start(config: Config, start: Start, ports: ServerPorts) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(start::start(config, start, ports))
     }
 
     /// What its edges share.

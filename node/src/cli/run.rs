@@ -117,7 +117,7 @@ pub(super) fn proxy(options: &ProxyOptions, output: &mut (dyn Write + Send)) -> 
         let mut ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
         let mut written = Ok(());
         let announce = |service: &_| written = announce_proxy(options, service, output);
-        let running = proxy::run(options.clone(), ProxyPorts::of_machine(), announce);
+        let running = proxy::run(options.clone(), ProxyPorts::of_machine(), Box::new(announce));
         tokio::select! {
             ended = running => ended.map_err(CliError::Proxy)?,
             () = ends.come() => {}

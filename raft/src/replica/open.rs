@@ -6,6 +6,7 @@ use std::{
 };
 
 use carrack_authority::id::{FeatureLevel, NodeId, StoreId};
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::{
     sync::{Semaphore, watch},
@@ -124,7 +125,12 @@ pub enum OpenError {
 
 impl Replica {
     /// Opens the store, verifies all of it, and takes part in the cluster.
-    pub async fn open(options: ReplicaOptions, ports: ReplicaPorts) -> Result<Self, OpenError> {
+    /// Boxed, because an `async fn` is compiled in each crate that awaits it, with all that it starts.
+    pub fn open(options: ReplicaOptions, ports: ReplicaPorts) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(Self::verify_and_start(options, ports))
+    }
+
+    async fn verify_and_start(options: ReplicaOptions, ports: ReplicaPorts) -> Result<Self, OpenError> {
         let mut seed = [0; 8];
         ports.entropy.fill(&mut seed);
         runtime::seed(u64::from_le_bytes(seed));

@@ -16,6 +16,7 @@ use carrack_host::{
     network::{Listen, Network, Tcp},
 };
 use carrack_raft::ports::{BoxedStream, WallClock};
+use futures::future::BoxFuture;
 use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 
 pub use self::agent::{AGAIN, SERVICE};
@@ -116,7 +117,14 @@ pub enum ProxyError {
 }
 
 /// Runs a proxy until it is dropped. `ready` is called once it has its leaf, with who it is.
-pub async fn run(options: ProxyOptions, ports: ProxyPorts, ready: impl FnOnce(&Name) + Send) -> Result<(), ProxyError> {
+/// Boxed, because an `async fn` is compiled in each crate that awaits it, with all that it starts.
+pub fn run(options: ProxyOptions, ports: ProxyPorts, ready: Ready<'_>) -> BoxFuture<'_, Result<(), ProxyError>> {
+    Box::pin(serve(options, ports, ready))
+}
+
+type Ready<'a> = Box<dyn FnOnce(&Name) + Send + 'a>;
+
+async fn serve(options: ProxyOptions, ports: ProxyPorts, ready: Ready<'_>) -> Result<(), ProxyError> {
     let metrics = Arc::new(ProxyMetrics::default());
     let mut tasks = JoinSet::new();
     if let Some(address) = options.metrics {

@@ -3,6 +3,7 @@
 use std::{io, time::Duration};
 
 use carrack_raft::{error_chain::chain_of, ports::BoxedStream};
+use futures::{TryFutureExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 use tonic::{
@@ -14,19 +15,23 @@ use tonic::{
 const ANY_SERVER: &str = "https://server.carrack.invalid";
 
 /// A channel over a connection of our own, with the settings of `endpoint`.
-pub(crate) async fn connect<D, F>(
+pub async fn connect<D, F>(
     settings: impl FnOnce(Endpoint) -> Endpoint,
     dial: D,
 ) -> Result<Channel, tonic::transport::Error>
 where
-    D: Fn() -> F + Clone + Send + Sync + 'static,
+    D: Fn() -> F + Send + 'static,
     F: Future<Output = io::Result<BoxedStream>> + Send + 'static,
 {
-    let connect = tower::service_fn(move |_: Uri| {
-        let dialing = dial();
-        async move { dialing.await.map(TokioIo::new) }
-    });
-    settings(Endpoint::from_static(ANY_SERVER)).connect_with_connector(connect).await
+    connect_by(settings(Endpoint::from_static(ANY_SERVER)), Box::new(move || Box::pin(dial()))).await
+}
+
+type Dial = Box<dyn Fn() -> BoxFuture<'static, io::Result<BoxedStream>> + Send>;
+
+/// Not generic: tonic's whole client is compiled for each type of dialer.
+fn connect_by(endpoint: Endpoint, dial: Dial) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>> {
+    let connect = tower::service_fn(move |_: Uri| dial().map_ok(TokioIo::new));
+    Box::pin(async move { endpoint.connect_with_connector(connect).await })
 }
 
 /// A request that ends after this time, whatever becomes of its connection. The time in its metadata tells the server; it does not

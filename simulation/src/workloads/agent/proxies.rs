@@ -86,7 +86,7 @@ pub(super) async fn run(mut beside: Beside) {
     };
     let options = pair.options(&agent);
     tokio::task::spawn_local(async move {
-        proxy::run(options, ports, |_| ()).await.expect("nobody else listens there");
+        proxy::run(options, ports, Box::new(|_| ())).await.expect("nobody else listens there");
     });
     tokio::task::spawn_local(repeat());
     while beside.goes_on().await {
