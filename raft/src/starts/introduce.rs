@@ -4,8 +4,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::id::{Digest, NodeId};
-use carrack_proto::raft::{self as wire, Introduction};
-use carrack_proto::stored::v1::{KnownStart, ServerStart};
+use carrack_proto::{
+    raft::{self as wire, Introduction},
+    stored::v1::{KnownStart, ServerStart},
+};
 use futures::future::join_all;
 use tokio::{
     sync::watch,
@@ -74,7 +76,8 @@ pub(crate) async fn introduce(
         let told = others.map(|(node, address)| tell(&starts, &links, *node, address));
         let is_everybody_told = join_all(told).await.into_iter().all(|is_told| is_told);
         starts.judge(&voters).await;
-        let kept = starts.keep(|node| members.contains_key(&NodeId(node))).await;
+        // Until openraft has published its first metrics, nobody is known to be a member, and nobody is known to be none.
+        let kept = starts.keep(|node| members.is_empty() || members.contains_key(&NodeId(node))).await;
         if let Err(error) = kept {
             tracing::warn!(%error, "what is known of the other servers is not written down");
         }

@@ -361,6 +361,12 @@ impl Starts {
         let mut seen = self.seen();
         // It may have been refused meanwhile.
         content.refusal = content.refusal.or(seen.content.refusal.take());
+        // And servers have acknowledged more.
+        for (node, known) in &mut content.others {
+            if let Some(meanwhile) = seen.content.others.get(node).filter(|meanwhile| meanwhile.start == known.start) {
+                known.has = known.has.max(meanwhile.has);
+            }
+        }
         seen.content = content;
         Ok(())
     }

@@ -3,7 +3,10 @@
 use std::{fs, path::Path, time::Duration};
 
 use carrack_authority::id::NodeId;
-use carrack_proto::stored::{self, Kind, v1::Starts};
+use carrack_proto::stored::{
+    self, Kind, Schema,
+    v1::{KnownStart, ServerStart, Starts},
+};
 
 use crate::cluster::{Cluster, quick};
 
@@ -231,4 +234,21 @@ async fn copies_of_different_moments_agree_when_every_server_is_told_that_all_we
     let leader = cluster.leader().await;
     let decided = cluster.halt(leader, true).await;
     cluster.all_apply(decided.index).await;
+}
+
+/// Every start begins without a membership. A server that is in no cluster stays so until the test goes on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_does_not_know_its_membership_yet_forgets_no_start() {
+    let mut cluster = Cluster::formed(1, quick()).await;
+    cluster.start(2).await;
+    cluster.stop(2).await;
+    let mut file = starts(&cluster, 2);
+    file.others.insert(1, KnownStart { start: ServerStart { number: 9, id: 9 }, has: 0 });
+    fs::write(cluster.directory(2).join("starts"), stored::encode(Kind::Starts, Schema::FIRST, &file).unwrap())
+        .unwrap();
+    cluster.start(2).await;
+    let (first, address) = (cluster.replica(1), cluster.address(2));
+    let membership = first.subscribe().borrow().membership.id;
+    first.add_learner(NodeId(2), &address, membership, crate::cluster::soon()).await.unwrap();
+    refused_by_all(&cluster, 1).await;
 }
