@@ -123,6 +123,8 @@ impl Replica {
     /// Proposes a command from this server, wherever the leader is, and waits for its outcome. One above the datacenter's feature
     /// level is refused here: the leader may be of a release that cannot read it.
     pub async fn propose(&self, command: Command, deadline: Instant) -> Result<Proposed, ProposeError> {
+        // Where it still leads, the others have a leader of their own or are about to.
+        self.core.starts.check_own().map_err(|_| ProposeError::NoLeader)?;
         if let Some(refused) = self.refuse_above_level(&command, deadline).await? {
             return Ok(refused);
         }

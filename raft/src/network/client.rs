@@ -170,6 +170,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             self.starts.meet(self.node, shown, None).await.map_err(unreachable)?;
             let (node, starts, purging) = (self.node.0, self.starts.clone(), self.purging.clone());
             let answers = answers.into_inner().map(move |answer| {
+                // A leader that takes no part any more commits nothing, and falls silent.
+                starts.check_own().map_err(unreachable)?;
                 let answer: StreamAppendResult<TypeConfig> = answer.and_then(decode).map_err(unreachable)?;
                 if let (Ok(Some(last)), Some(shown)) = (&answer, shown) {
                     starts.acknowledged(node, shown.start, last.index);

@@ -186,8 +186,10 @@ impl Core {
 }
 
 impl Core {
-    /// Refuses a leader whose log is of another history.
+    /// Refuses a leader whose log is of another history, and every leader once this server takes no part: a stream outlasts the check at its
+    /// beginning.
     async fn check_history(&self, leader: NodeId, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
+        self.starts.check_own().map_err(unmet)?;
         let Some(index) = self.contradicted(append) else { return Ok(()) };
         self.starts.contradict(leader, index).await;
         Err(Status::failed_precondition(format!("entry {index} is committed here, and another one there")))

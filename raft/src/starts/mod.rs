@@ -146,6 +146,11 @@ impl Starts {
         self.seen().content.refusal.clone()
     }
 
+    /// Fails once this server takes no part.
+    pub(crate) fn check_own(&self) -> Result<(), Unmet> {
+        self.refusal().map_or(Ok(()), |refusal| Err(Unmet::CopyHere(refusal)))
+    }
+
     /// Who takes no part, and why: this server refuses it, or it has said so.
     pub(crate) fn refused(&self) -> BTreeMap<NodeId, String> {
         let seen = self.seen();
@@ -182,9 +187,7 @@ impl Starts {
         if let Some(known) = knows {
             self.hear(peer, known).await?;
         }
-        if let Some(refusal) = self.refusal() {
-            return Err(Unmet::CopyHere(refusal));
-        }
+        self.check_own()?;
         // Releases of the first feature level show nothing.
         let Some(shown) = shown else { return Ok(()) };
         if self.is_known(peer, &shown)? {
@@ -238,8 +241,8 @@ impl Starts {
         let is_undecided = |differing: &&Differing| differing.odd.is_empty();
         self.seen().differing = differing.as_ref().filter(is_undecided).map(|differing| {
             format!(
-                "{}, and no majority has the same: compare {COMPARED} of each, keep the data directory of the one that is right, and let the \
-                 others join anew",
+                "{}, and no majority has the same. Keep every data directory and every server running, and compare {COMPARED} of each. Then \
+                 `carrack members remove` each server that is wrong, before any joins anew (docs/recovery.md)",
                 compared(differing)
             )
         });

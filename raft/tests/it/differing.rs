@@ -2,11 +2,12 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use carrack_authority::{id::NodeId, state::StateRecord};
+use carrack_authority::{Command, id::NodeId, state::StateRecord};
 use carrack_proto::stored::{self, Kind, Schema, v1::SnapshotEnd};
-use carrack_raft::Tuning;
+use carrack_raft::{ProposeError, Replica, Tuning};
+use tokio::time::Instant;
 
-use crate::cluster::{Cluster, quick};
+use crate::cluster::{Cluster, quick, soon};
 
 fn often() -> Tuning {
     Tuning { entries_per_snapshot: 40, entries_kept: 5, told_every: Duration::from_secs(1), ..quick() }
@@ -34,11 +35,7 @@ fn falsify(path: &Path) {
     fs::write(path, new).unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_server_with_another_state_than_a_majority_is_named_and_takes_no_part() {
-    let mut cluster = Cluster::formed(3, often()).await;
-    let leader = cluster.leader().await;
-    let odd = leader % 3 + 1;
+async fn start_with_another_state(cluster: &mut Cluster, leader: u64, odd: u64) {
     let mut is_halted = false;
     while cluster.replica(odd).status().purged.is_none_or(|purged| purged < 40) {
         is_halted = !is_halted;
@@ -49,6 +46,15 @@ async fn a_server_with_another_state_than_a_majority_is_named_and_takes_no_part(
     let newest = files.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("snapshot-")).max();
     falsify(&newest.unwrap());
     cluster.start(odd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_another_state_than_a_majority_is_named_and_takes_no_part() {
+    let mut cluster = Cluster::formed(3, often()).await;
+    let leader = cluster.leader().await;
+    let odd = leader % 3 + 1;
+    start_with_another_state(&mut cluster, leader, odd).await;
+    let mut is_halted = false;
     for _ in 0..600 {
         if cluster.replica(odd).refusal().is_some() {
             break;
@@ -68,5 +74,47 @@ async fn a_server_with_another_state_than_a_majority_is_named_and_takes_no_part(
         crate::copies::until("the others to name it", || cluster.replica(other).refused().contains_key(&NodeId(odd)))
             .await;
     }
-    cluster.halt(leader, !is_halted).await;
+    let first = cluster.halt(leader, !is_halted).await;
+    for _ in 0..10 {
+        cluster.halt(leader, is_halted).await;
+    }
+    assert!(cluster.replica(odd).status().last_log < Some(first.index), "it takes entries, and counts for a majority");
+}
+
+/// Writes at a server, whatever comes of it, until something holds.
+async fn write_until(replica: &Replica, what: &str, is_there: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_there() {
+        let written =
+            replica.propose(Command::SetHalt { halted: false }, Instant::now() + Duration::from_secs(1)).await;
+        assert!(Instant::now() < deadline, "{what} did not come; the last write: {written:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_another_state_than_a_majority_decides_nothing_more_although_its_clients_write() {
+    // States are compared so seldom that it leads before.
+    let mut cluster = Cluster::formed(3, Tuning { told_every: Duration::from_secs(5), ..often() }).await;
+    let leader = cluster.leader().await;
+    let odd = leader % 3 + 1;
+    start_with_another_state(&mut cluster, leader, odd).await;
+    let (sound, odd) = (cluster.replica(leader), cluster.replica(odd));
+    let handed = sound.transfer_leadership(odd.node(), soon()).await;
+    assert!(handed.is_ok() || odd.refusal().is_some(), "{handed:?}");
+    write_until(&odd, "its refusal", || odd.refusal().is_some()).await;
+    write_until(&odd, "another leader", || sound.heard_leader().is_some_and(|leader| leader != odd.node())).await;
+    assert_eq!(odd.propose(Command::SetHalt { halted: true }, soon()).await, Err(ProposeError::NoLeader));
+    cluster.halt(leader, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_servers_with_two_states_say_so_and_nobody_is_told_to_give_one_up() {
+    let mut cluster = Cluster::formed(2, often()).await;
+    let leader = cluster.leader().await;
+    start_with_another_state(&mut cluster, leader, 3 - leader).await;
+    let replica = cluster.replica(leader);
+    write_until(&replica, "the difference", || replica.differing().is_some()).await;
+    assert!(replica.differing().unwrap().contains("Keep every data directory"));
+    assert_eq!([1, 2].map(|node| cluster.replica(node).refusal()), [None, None]);
 }
