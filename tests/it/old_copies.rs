@@ -19,6 +19,10 @@ const OLD_COPY: &str = "runs from an old copy of its data directory";
 fn a_deleted_token_stays_deleted_when_an_old_copy_comes_back_while_the_others_are_off() {
     let mut cluster = Cluster::form(3);
     let (accessor, secret) = make_token(&cluster);
+    wait::until("b to have a key for JWT-SVIDs", || {
+        let status = sign_jwt(&mut cluster, "b", &secret);
+        wait::holds(status == 200, || status.to_string())
+    });
     let copy = tempfile::tempdir().expect("a temporary directory can be made");
     copy_and_go_on(&mut cluster, "b", copy.path());
     cluster.server("c").stop();
@@ -38,6 +42,7 @@ fn a_deleted_token_stays_deleted_when_an_old_copy_comes_back_while_the_others_ar
         assert_eq!(sign(&mut cluster, name, &secret), 403, "{name} issues for a deleted token");
     }
     assert_ne!(sign(&mut cluster, "b", &secret), 200, "the old copy issues");
+    assert_eq!(sign_jwt(&mut cluster, "b", &secret), 503, "the old copy signs JWT-SVIDs");
     names(&mut cluster, "a", "b");
     join_anew(&mut cluster, "b");
     assert_eq!(sign(&mut cluster, "b", &secret), 403, "b issues for a deleted token");
@@ -246,4 +251,11 @@ fn sign(cluster: &mut Cluster, name: &str, secret: &str) -> u16 {
     let body = json!({ "Csr": csr(cluster, "web") });
     let client = cluster.server(name).client().with_token(secret);
     client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("an answer").status
+}
+
+/// The same for a JWT-SVID.
+fn sign_jwt(cluster: &mut Cluster, name: &str, secret: &str) -> u16 {
+    let body = json!({ "Service": "web", "Audience": ["db"] });
+    let client = cluster.server(name).client().with_token(secret);
+    client.send("PUT", "/v1/carrack/jwt-svid", Some(&body)).expect("an answer").status
 }

@@ -158,7 +158,7 @@ impl From<Authorized> for Answered {
 }
 
 /// How long a server that has just started may take to catch up before it decides.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 
 /// On a server: from what it has applied, which needs no quorum, once it has caught up.
 pub(super) async fn answer(call: Call) -> Result<Response, HttpError> {

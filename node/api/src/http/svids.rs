@@ -13,11 +13,13 @@ use carrack_host::{
 use carrack_roles::server::desk::svid::SvidRequest;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{
     access::service,
     agent::of_issue,
-    call::{Call, View},
+    authorize::CAUGHT_UP_WITHIN,
+    call::{Call, View, of_read},
     error::HttpError,
     fields::Fields,
 };
@@ -52,8 +54,10 @@ pub(super) async fn sign(call: Call) -> Result<Response, HttpError> {
         let most = format!("at most {AUDIENCES_MAX} audiences of {AUDIENCE_BYTES_MAX} bytes are allowed");
         return Err(bad(format!("Audience is refused: {most}")));
     }
-    let accessor = call.local_view()?.token()?.accessor;
+    // No commit stands between this server's state and the signature, as it does for a leaf.
     let context = &call.edge.context;
+    context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await.map_err(of_read)?;
+    let accessor = call.local_view()?.token()?.accessor;
     let request = SvidRequest { accessor, service, audiences, ttl };
     let svid = context.desk.sign_svid(&context.svids, request).await.map_err(of_issue)?;
     let (spiffe_id, expires_at) = (svid.subject.to_string(), svid.expires_at.to_string());

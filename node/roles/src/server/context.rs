@@ -144,8 +144,8 @@ impl Context {
     /// Waits, once in the life of this process, until it knows what was decided before it started, and what time it is. What it knew when
     /// it stopped decides on no connection and is told to no agent: meanwhile something was denied, and certificates have ended.
     pub async fn catch_up(&self, deadline: Instant) -> Result<(), ReadError> {
-        // Nobody tells a removed server what is decided.
-        if self.removal().is_some() {
+        // Nobody tells a removed or refused server what is decided.
+        if self.removal().is_some() || self.replica.refusal().is_some() {
             return Err(ReadError::NoLeader);
         }
         if !self.has_caught_up.load(Ordering::Acquire) {

@@ -336,8 +336,9 @@ impl IssuingDesk {
         Ok(Issued { issuance, certificate: signed.der, chain, sequence, index, named_at })
     }
 
-    /// Refuses while issuing is halted, and while the primary may have halted it but cannot be reached.
+    /// Refuses on a server that takes no part, while issuing is halted, and while the primary may have halted it but cannot be reached.
     fn check_switch(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
+        self.replica.refusal().map_or(Ok(()), |refusal| Err(IssueError::Unavailable(refusal)))?;
         let refusal = if state.is_halted() && !planted::is(Bug::HaltIgnored) {
             Some((Rejection::Halted.code(), IssueError::Halted))
         } else {
