@@ -1,8 +1,9 @@
 //! A disk that fills up, on a file system of the test's own.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use carrack_tests::{
+    cluster::Cluster,
     http::{Answer, Http},
     server::{Server, Start},
     small_disk::SmallDisk,
@@ -122,4 +123,61 @@ fn a_server_whose_disk_is_full_ends_and_starts_again_with_everything_once_there_
         assert!(found.is_ok(), "{path} was acknowledged: {found:?}");
     }
     story.make_policy().expect("there is room");
+}
+
+#[test]
+fn servers_below_the_reserve_elect_leaders_and_a_leader_without_any_room_is_replaced() {
+    let mut cluster = Cluster::form(3);
+    let disks: BTreeMap<String, SmallDisk> =
+        cluster.servers.iter_mut().map(|server| (server.name.clone(), move_to_a_small_disk(server))).collect();
+    let (secret, policy) = (cluster.token.clone(), json!({ "Name": "kept" }));
+    let put = |cluster: &Cluster, path: &str, body: &Value, status: u16| {
+        wait::until(&format!("{status} for {path}"), || {
+            let answer = cluster.any().client().with_token(&secret).send("PUT", path, Some(body))?;
+            let is_expected = answer.status == status && (status == 200 || answer.body.contains("nearly full"));
+            wait::holds(is_expected, || format!("{answer:?}")).map(|()| answer)
+        })
+    };
+    cluster.wait_until_caught_up();
+    let made = put(&cluster, "/v1/acl/policy", &policy, 200).json();
+    let path = format!("/v1/acl/policy/{}", made["ID"].as_str().expect("it has an id"));
+    let change =
+        |cluster: &Cluster, text: &str| put(cluster, &path, &json!({ "Name": "kept", "Description": text }), 200);
+    disks.values().for_each(|disk| disk.leave(20 * MIB));
+    put(&cluster, "/v1/acl/token", &json!({}), 503);
+
+    let killed = cluster.leader();
+    cluster.server(&killed).kill();
+    change(&cluster, "after an election");
+    put(&cluster, "/v1/acl/token", &json!({}), 503);
+    cluster.server(&killed).start(Start::Again);
+    cluster.wait_until_caught_up();
+
+    let full = cluster.leader();
+    let large = json!({ "Name": "kept", "Rules": format!("# {}", "x".repeat(20_000)) });
+    wait::until("the leader without room to end", || {
+        disks[&full].leave(0);
+        let written = cluster.server(&full).client().with_token(&secret).send("PUT", &path, Some(&large));
+        cluster.server(&full).ended().ok_or_else(|| format!("{:?}", written.map(|answer| answer.status)))
+    });
+    let ended = cluster.server(&full).wait_for_end();
+    assert_eq!(ended.code(), Some(STORE_FAILED), "{}", cluster.server(&full).log_tail());
+    change(&cluster, "without it");
+
+    disks.values().for_each(SmallDisk::make_room);
+    cluster.server(&full).start(Start::Again);
+    cluster.wait_until_caught_up();
+    let read = cluster.server(&full).client().with_token(&secret).read(&format!("{path}?stale"));
+    assert_eq!(read.expect("it has the policy")["Description"], "without it");
+    put(&cluster, "/v1/acl/token", &json!({}), 200);
+}
+
+fn move_to_a_small_disk(server: &mut Server) -> SmallDisk {
+    assert!(server.stop().success(), "{}", server.log_tail());
+    let disk = SmallDisk::mount(server.data_directory().parent().expect("it has one"), 128 * MIB);
+    disk.take(&server.data_directory());
+    server.program = Some(disk.program().to_owned());
+    server.start(Start::Again);
+    server.wait_until_ready();
+    disk
 }

@@ -35,6 +35,8 @@ fn new_records_are_refused_while_a_majority_of_the_disks_is_nearly_full_and_the_
     for (path, body) in [
         ("/v1/acl/token", json!({ "Description": "new" })),
         ("/v1/acl/policy", json!({ "Name": "new" })),
+        ("/v1/acl/role", json!({ "Name": "new" })),
+        ("/v1/namespace", json!({ "Name": "new" })),
         ("/v1/connect/intentions/exact?source=new&destination=web", json!({ "Action": "allow" })),
         (
             "/v1/config",

@@ -69,6 +69,15 @@ impl SmallDisk {
         &self.program
     }
 
+    /// Copies a directory onto it.
+    ///
+    /// # Panics
+    /// Panics if it cannot.
+    pub fn take(&self, directory: &Path) {
+        let copied = Command::new("cp").arg("-a").arg(directory).arg(self.seen()).status();
+        assert!(copied.expect("`cp` is installed").success(), "{} was not copied", directory.display());
+    }
+
     /// Leaves so many free bytes on it, by a file that is no server's.
     ///
     /// # Panics

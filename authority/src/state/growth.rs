@@ -11,10 +11,15 @@ impl State {
         match command {
             Command::RecordIssuance(_)
             | Command::RecordNamedIssuance { .. }
+            | Command::NoteFlows(_)
             | Command::CreateAgentToken(_)
             | Command::AdmitAgent { .. } => true,
             Command::PutToken { expected, .. }
             | Command::PutPolicy { expected, .. }
+            | Command::PutRole { expected, .. }
+            | Command::PutAuthMethod { expected, .. }
+            | Command::PutBindingRule { expected, .. }
+            | Command::PutFederatedBundle { expected, .. }
             | Command::PutIntention { expected, .. }
             | Command::PutServiceNames { expected, .. } => is_new(expected),
             Command::PutServiceIntentions { destination, .. } => !self.intentions.has_destination(destination),
