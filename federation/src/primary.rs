@@ -73,14 +73,20 @@ pub fn follow(
         }
         // The first word is due at once: the follower learns that it is heard.
         let mut due = Instant::now();
-        let mut compared_at: Option<Instant> = None;
+        let (began, mut compared_at) = (Instant::now(), None::<Instant>);
         loop {
             let primary_revision = Revision(state.index());
-            if let Some(next) = next(&state, table, &cursor) {
-                let Next { change, to, is_all } = next;
+            if let Some(Next { change, to, is_all }) = next(&state, table, &cursor) {
                 cursor = to;
                 due = Instant::now() + ALIVE_EVERY;
                 yield Heard { change: change.readable_at(reads), to, is_all, primary_revision, digest: None };
+                // A table that changes all the time never has a sign of life to go with. The change itself waits for no digest.
+                if compared_at.unwrap_or(began).elapsed() >= COMPARED_EVERY && next(&state, table, &cursor).is_none() {
+                    compared_at = Some(Instant::now());
+                    if let digest @ Some(_) = log.digest(state.clone(), table, reads).await {
+                        yield Heard { change: Change::Nothing, to, is_all: true, primary_revision, digest };
+                    }
+                }
                 if table == Table::Datacenters {
                     sleep(DATACENTERS_REST).await;
                 }

@@ -247,3 +247,21 @@ async fn a_follower_is_told_each_minute_what_it_must_have() {
     let told = digests.iter().flatten().count();
     assert!((2..=3).contains(&told), "{digests:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_table_that_changes_every_second_is_compared_too() {
+    let log = MemoryLog::begun();
+    let mut stream = tokens(&log, Cursor::default());
+    heard(&mut stream).await;
+    let mut compared = 0;
+    for number in 2..150 {
+        tokio::time::advance(Duration::from_secs(1)).await;
+        log.apply(put(u128::from(number), false));
+        if let Some(digest) = heard(&mut stream).await.digest {
+            assert_eq!(digest, Digest([number - 1; 32]), "it is of what was told before it");
+            assert!(matches!(heard(&mut stream).await.change, Change::Tokens { .. }));
+            compared += 1;
+        }
+    }
+    assert_eq!(compared, 2);
+}
