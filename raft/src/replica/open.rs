@@ -22,6 +22,8 @@ use super::{
 };
 use crate::{
     digests::Digests,
+    error_chain::chain_of,
+    high_water::rejoin,
     leader_clock::{ClockStatus, ClockTask, LeaderClock, Voters},
     log_store::{LogError, LogPorts, LogStore, OpenEngine, Owner},
     network::{Heard, Identity, Links, Network, Transfers},
@@ -93,6 +95,14 @@ pub enum OpenError {
     /// The newest snapshot cannot be used.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// What this server had kept is damaged or gone.
+    #[error("{}: {}", chain_of(&**lost), rejoin(*node))]
+    Lost {
+        /// The server.
+        node: NodeId,
+        /// What it has lost.
+        lost: Box<SnapshotError>,
+    },
     /// The file of starts cannot be used.
     #[error(transparent)]
     Starts(#[from] StartsError),
@@ -141,8 +151,13 @@ impl Replica {
         let log_ports =
             LogPorts { engine: ports.engine, files: files.clone(), workers: workers.clone(), fatal: fatal.clone() };
         let mut log = LogStore::open(Owner { node, store, may_create }, log_ports).await?;
-        let (snapshots, loaded) = Snapshots::open(files.clone(), workers.clone()).await?;
-        check_snapshot(&log, loaded.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index))?;
+        let advise = |error: SnapshotError| match error.is_loss() {
+            true => OpenError::Lost { node, lost: Box::new(error) },
+            false => OpenError::Snapshot(error),
+        };
+        let (snapshots, loaded) = Snapshots::open(files.clone(), workers.clone()).await.map_err(advise)?;
+        check_snapshot(&log, loaded.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index))
+            .map_err(advise)?;
         if let Some(level) = loaded.as_ref().map(|(_, state)| state.feature_level()).filter(|level| *level > supports) {
             return Err(OpenError::TooOld { level, supports });
         }

@@ -110,6 +110,15 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
+    /// Whether no later start can read it either: a disk that fails may come back, and a newer build reads what it wrote.
+    pub(crate) fn is_loss(&self) -> bool {
+        match self {
+            Self::File { source, .. } => source.is_loss(),
+            Self::Io(_) | Self::WorkerGone => false,
+            _ => !self.is_from_newer_build(),
+        }
+    }
+
     /// Whether a newer build wrote it: this one must not go on without it.
     pub(crate) fn is_from_newer_build(&self) -> bool {
         matches!(self, Self::Damaged { source: DecodeError::UnknownSchema { .. }, .. })
