@@ -22,6 +22,7 @@ use carrack_authority::{
     },
     issuer::{Issuer, IssuerPhase},
     key::{CERTIFICATE_BYTES_MAX, Der, KeyKind},
+    login::AuthMethod,
     member::ADDRESS_BYTES_MAX,
     revocation::{REASON_BYTES_MAX, Revocation},
     root::{Bridge, Ca, NewRoot, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, SEALED_KEY_BYTES_MAX, SealedKey},
@@ -238,6 +239,22 @@ fn revocation(number: u32) -> StateRecord {
     }))
 }
 
+fn auth_method(number: u32) -> StateRecord {
+    StateRecord::AuthMethod(Arc::new(AuthMethod {
+        name: longest_name(number),
+        kind: "jwt".into(),
+        display_name: String::new(),
+        description: String::new(),
+        max_token_ttl: None,
+        is_global: false,
+        namespace_rules: Vec::new(),
+        // With its rules for namespaces, a method fills a command.
+        config: " ".repeat(COMMAND_BYTES_MAX),
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
 async fn comes_back_everywhere(table: Vec<StateRecord>) {
     let state = State::from_records(head().into_iter().chain(table)).unwrap();
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -269,6 +286,11 @@ async fn the_largest_tokens_come_back() {
     let tokens = (0..EACH / 3).map(|number| StateRecord::Token(token(number, true)));
     let hidden = (0..EACH / 3).map(|number| StateRecord::HiddenToken(token(number, false)));
     comes_back_everywhere(tokens.chain(hidden).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_auth_methods_come_back() {
+    comes_back_everywhere((0..EACH / 3).map(auth_method).collect()).await;
 }
 
 #[tokio::test]

@@ -13,9 +13,13 @@ use carrack_authority::{
     outcome::Outcome,
 };
 use carrack_raft::{OpenError, Tuning};
+use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::cluster::{Cluster, quick, soon};
+use crate::{
+    cluster::{Cluster, quick, soon},
+    copies::until,
+};
 
 fn often() -> Tuning {
     Tuning { entries_per_snapshot: 40, entries_kept: 5, ..quick() }
@@ -147,4 +151,34 @@ async fn a_store_full_of_the_largest_policies_has_a_snapshot_after_its_next_star
     assert!(cluster.replica(2).status().snapshot.is_some_and(|snapshot| snapshot >= purged));
     let (one, two) = (cluster.replica(1).state(), cluster.replica(2).state());
     assert!(one.state.to_records().eq(two.state.to_records()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_by_size_come_again_and_again_and_not_for_what_is_kept_behind_them() {
+    let tuning = Tuning { snapshot_at_bytes: 512 << 10, bytes_kept: 1 << 20, ..quick() };
+    let cluster = Cluster::formed(1, tuning).await;
+    let replica = cluster.replica(1);
+    for round in 0..3 {
+        let mut written = Vec::new();
+        for number in 0..10 {
+            written.push(replica.propose(largest_policy(round * 10 + number), soon()).await.unwrap().index);
+        }
+        until("a snapshot by size", || replica.status().snapshot >= Some(written[5])).await;
+        until("a short log", || replica.status().log_bytes_in_memory < 2 << 20).await;
+    }
+    let last = cluster.halt(1, true).await.index;
+    let deadline = soon();
+    while replica.status().snapshot < Some(last) {
+        assert!(Instant::now() < deadline, "{:?}", replica.status());
+        replica.snapshot_now().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    // More is kept than a snapshot is made at. The log is looked at several times during these writes.
+    let snapshot = replica.status().snapshot;
+    for _ in 0..30 {
+        cluster.halt(1, false).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(replica.status().log_bytes_in_memory > 512 << 10);
+    assert_eq!(replica.status().snapshot, snapshot);
 }

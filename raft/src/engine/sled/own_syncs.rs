@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_filter_all_threads};
 
 /// Whether it was said: every filter stays until the process ends.
-static IS_DONE: Mutex<bool> = Mutex::new(false);
+pub(super) static IS_DONE: Mutex<bool> = Mutex::new(false);
 
 /// From here on every write of sled's is durable before another one relies on it.
 pub(super) fn sync_each_write() -> Result<(), seccompiler::Error> {

@@ -107,5 +107,12 @@ fn every_file_is_written_synchronously_or_the_engine_knows_why_not() {
         let kind = file_system::kind(place.path()).unwrap();
         let weakness = engine.weakness();
         assert_eq!(weakness.is_some(), file_system::is_in_memory(&kind), "{kind} {are_synchronous:?} {weakness:?}");
+        if weakness.is_none() {
+            assert!(
+                synchronous::write_synchronously(place.path()).is_err(),
+                "{kind} takes the flag, and it was not set"
+            );
+            assert!(*own_syncs::IS_DONE.lock().unwrap(), "nothing orders the writes on {kind}");
+        }
     }
 }
