@@ -172,6 +172,8 @@ bugs! {
     CallersMerged = "callers-merged",
     /// A proxy asks once whether a client may connect, and never again.
     DeniedConnectionStays = "denied-connection-stays",
+    /// An envelope of a snapshot closes by the number of its records alone.
+    EnvelopeClosedByCount = "envelope-closed-by-count",
 }
 
 /// A bound that the simulator may lower.
@@ -186,6 +188,8 @@ pub enum Bound {
     SecondsOfDoubt,
     /// The seconds for which an agent counts as live that has gone.
     SecondsGoneAgentLives,
+    /// The bytes in an envelope.
+    PayloadBytes,
 }
 
 /// The bound as it is now. `usual`: what it is outside of the simulator.
@@ -212,7 +216,7 @@ mod armed {
     const NONE: u8 = u8::MAX;
     static ARMED: AtomicU8 = AtomicU8::new(NONE);
     /// By bound; zero: the usual.
-    static LOWERED: [AtomicUsize; 4] = [const { AtomicUsize::new(0) }; 4];
+    static LOWERED: [AtomicUsize; 5] = [const { AtomicUsize::new(0) }; 5];
 
     /// Whether this bug is there.
     pub fn is(bug: Bug) -> bool {

@@ -39,6 +39,8 @@ marks! {
     HeldVoteWon = "a majority got the vote that an old leader held back",
     /// A follower got a snapshot from the leader.
     SnapshotInstalled = "a snapshot was installed",
+    /// A server took a state from a snapshot whose policies are more than the smallest envelope holds.
+    LargeSnapshotRead = "a snapshot with a table larger than an envelope was read",
     /// The log was purged.
     Purged = "the log was purged",
     /// A server ended because a write of its log failed.

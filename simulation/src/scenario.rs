@@ -182,6 +182,11 @@ impl Scenario {
         matches!(self.seed % 16, 5 | 12)
     }
 
+    /// Whether tables are filled with records near their limits; as above.
+    pub const fn has_large_records(&self) -> bool {
+        self.seed % 32 == 16
+    }
+
     /// How often a time of a quick world passes before as much has happened in this one: by its steps.
     pub fn slowness(&self) -> u32 {
         u32::try_from(self.tick.as_millis() / QUICK_TICK.as_millis()).unwrap_or(u32::MAX).max(1)

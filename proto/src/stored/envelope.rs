@@ -2,7 +2,10 @@
 //! The checksum covers the header before it and the payload; the payload is bincode with fixed-width integers.
 
 use bincode::Options;
-use carrack_authority::id::FeatureLevel;
+use carrack_authority::{
+    id::FeatureLevel,
+    planted::{self, Bound},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The bytes before the payload.
@@ -271,7 +274,8 @@ fn checksum(header: &[u8], payload: &[u8]) -> u32 {
 }
 
 fn options() -> impl Options {
-    bincode::DefaultOptions::new().with_fixint_encoding().with_limit(PAYLOAD_BYTES_MAX as u64).reject_trailing_bytes()
+    let limit = planted::bound(Bound::PayloadBytes, PAYLOAD_BYTES_MAX);
+    bincode::DefaultOptions::new().with_fixint_encoding().with_limit(limit as u64).reject_trailing_bytes()
 }
 
 #[cfg(test)]

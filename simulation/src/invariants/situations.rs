@@ -21,6 +21,7 @@ use super::{
 use crate::{
     disk::{DiskEvent, DiskFault},
     marks::Mark,
+    workloads::ENVELOPE_BYTES,
     world::{PRIMARY, server::Phase},
 };
 
@@ -60,6 +61,9 @@ impl Invariant for Situations {
     }
 
     fn installed(&mut self, scene: &Scene<'_>, installed: &Installed) {
+        if installed.state.acl().policies().map(|policy| policy.source.len()).sum::<usize>() > ENVELOPE_BYTES {
+            scene.shared.mark(Mark::LargeSnapshotRead);
+        }
         if !installed.is_start {
             scene.shared.mark(Mark::SnapshotInstalled);
         }

@@ -9,6 +9,7 @@ mod generations;
 mod handshake;
 mod intentions;
 mod issue;
+mod large_records;
 mod names;
 mod operator;
 mod prober;
@@ -25,7 +26,7 @@ use std::{sync::Arc, time::Duration};
 use rand::{RngExt, seq::IndexedRandom};
 use tokio::time::sleep;
 
-pub(crate) use self::{agent::beside_agent, book::Book, convergence::what_differs};
+pub(crate) use self::{agent::beside_agent, book::Book, convergence::what_differs, large_records::ENVELOPE_BYTES};
 pub use self::{
     book::Leaf,
     progress::{is_at_rest, is_formed, is_live, stand_alone, standing},
@@ -93,7 +94,9 @@ async fn run_client(shared: Arc<Shared>, number: usize) -> turmoil::Result {
     let svids = shared.scenario.has_jwts().then(|| tokio::task::spawn_local(svids::run(worker("svids"))));
     let binds = is_first && shared.scenario.has_programs();
     let programs = binds.then(|| tokio::task::spawn_local(agent::programs::bind(worker("programs"))));
-    for work in works.into_iter().chain(upgrade).chain(names).chain(svids).chain(programs) {
+    let fills = number == 0 && shared.scenario.has_large_records();
+    let large = fills.then(|| tokio::task::spawn_local(large_records::run(worker("large records"))));
+    for work in works.into_iter().chain(upgrade).chain(names).chain(svids).chain(programs).chain(large) {
         work.await?;
     }
     Ok(())

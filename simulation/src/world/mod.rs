@@ -78,6 +78,10 @@ impl World {
         planted::lower(planted::Bound::RememberedChanges, scenario.federation.remembered_changes);
         planted::lower(planted::Bound::SecondsOfDoubt, SECONDS_OF_DOUBT);
         planted::lower(planted::Bound::SecondsGoneAgentLives, SECONDS_GONE_AGENT_LIVES);
+        // What a secondary follows may come in one command of 2 MiB.
+        if scenario.has_large_records() && scenario.datacenters() == 1 {
+            planted::lower(planted::Bound::PayloadBytes, workloads::ENVELOPE_BYTES);
+        }
         let mut sim = turmoil::Builder::new()
             .rng_seed(scenario.seed)
             .enable_random_order()

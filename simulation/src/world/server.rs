@@ -124,6 +124,8 @@ const SPLIT_BYTES_MAX: usize = 1024;
 
 /// How a server ends its last words that is too old for what it was given.
 const NEEDS_NEWER: &str = "start a newer one";
+/// What a server says whose state has no stored form.
+const NOT_ENCODED: &str = "cannot be encoded";
 /// The most work that waits to be done inside of one server.
 const WORK_MAX: usize = 256;
 
@@ -478,6 +480,9 @@ impl Server {
         if self.belongs() && reason.contains(NEEDS_NEWER) {
             // An upgrade that is under way stops no server of the former release.
             shared.violate("nothing_above_the_level", format!("{} ends itself: {reason}", self.host));
+        }
+        if reason.contains(NOT_ENCODED) {
+            shared.violate("accepted_fits_a_snapshot", format!("{} ends itself: {reason}", self.host));
         }
         self.process().phase = Phase::Fatal(reason.into());
     }
