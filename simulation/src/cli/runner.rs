@@ -1,6 +1,6 @@
 //! Runs seeds, each in a process of its own, as many at once as there are cores.
 
-use std::{pin::pin, process::Stdio};
+use std::{io, path::PathBuf, pin::pin, process::Stdio};
 
 use futures::{Stream, StreamExt, stream};
 use tokio::{
@@ -43,7 +43,7 @@ pub(super) fn run_in_order(worlds: impl Iterator<Item = One>, jobs: usize) -> im
 
 /// Runs one world in a process of its own, which ends when this one does: it reads the other end of its standard input.
 pub(super) async fn run_one(one: One) -> anyhow::Result<Ran> {
-    let mut command = Command::new(std::env::current_exe()?);
+    let mut command = Command::new(own_program()?);
     command.args(["one", "--until-input-ends"]).args(one.arguments()).kill_on_drop(true);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     // Held until the process has ended; it would be closed before.
@@ -72,6 +72,11 @@ pub(super) async fn run_one(one: One) -> anyhow::Result<Ran> {
             Ok(failed(one, format!("the process of this seed ended with {}: {last}", output.status)))
         }
     }
+}
+
+/// This very program, also when a build has replaced its file since.
+fn own_program() -> io::Result<PathBuf> {
+    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
 fn failed(one: One, text: String) -> Ran {

@@ -3,11 +3,11 @@
 
 use std::fmt;
 
-use aws_lc_rs::agreement::{self, UnparsedPublicKey};
+use aws_lc_rs::agreement;
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
 use carrack_host::keys::secret::{KeyError, SecretKey};
 use p256::{
-    elliptic_curve::{Curve as _, PrimeField as _, bigint::ArrayEncoding as _, ops::Reduce, sec1::ToEncodedPoint as _},
+    elliptic_curve::{Curve as _, PrimeField as _, bigint::ArrayEncoding as _, ops::Reduce},
     pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _},
 };
 use sha2::{Digest as _, Sha256, Sha384};
@@ -51,13 +51,10 @@ macro_rules! deterministic_ecdsa {
             let secret = *key.to_nonzero_scalar();
             let order = <$order>::ORDER.to_be_byte_array();
             let nonce = rfc6979::generate_k::<$hash, _>(&secret.to_repr(), &order, &digest.to_repr(), b"");
-            // The abscissa of the nonce's multiple of the base point is what the nonce agrees on with whoever has the key 1.
-            let base = $curve::AffinePoint::GENERATOR.to_encoded_point(false);
-            let of_nonce = agreement::PrivateKey::from_private_key($agreement, &nonce).ok()?;
-            let base = UnparsedPublicKey::new($agreement, base.as_bytes());
-            let abscissa =
-                agreement::agree(&of_nonce, base, (), |bytes| Ok($curve::FieldBytes::clone_from_slice(bytes)));
-            let r = <$curve::Scalar as Reduce<_>>::reduce_bytes(&abscissa.ok()?);
+            // The nonce's multiple of the base point is its public key: a tag, the abscissa, the ordinate (SEC 1 section 2.3.3).
+            let point = agreement::PrivateKey::from_private_key($agreement, &nonce).ok()?.compute_public_key().ok()?;
+            let abscissa = $curve::FieldBytes::from_slice(&point.as_ref()[1..=nonce.len()]);
+            let r = <$curve::Scalar as Reduce<_>>::reduce_bytes(abscissa);
             let nonce = Option::<$curve::Scalar>::from($curve::Scalar::from_repr(nonce))?;
             let s = Option::<$curve::Scalar>::from(nonce.invert())? * (digest + r * secret);
             Some($curve::ecdsa::Signature::from_scalars(r, s).ok()?.to_der().as_bytes().to_vec())
