@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use toml::Table;
 
 use crate::binary;
 
@@ -36,11 +37,13 @@ fn build() -> anyhow::Result<PathBuf> {
     if !built.exists() {
         reuse_dependencies(&binary::target_directory().join("debug"), &target.join("debug"))?;
         let mut cargo = Command::new(env!("CARGO"));
-        // With a test of the workspace, dependencies have the features that `cargo test --workspace` has built them with.
-        cargo.args(["build", "--locked", "--quiet", "--workspace", "--bin", "carrack", "--test", "tidy"]);
+        // Its lock file keeps its versions, and gains the list of features.
+        cargo.args(["build", "--quiet", "--workspace", "--bin", "carrack"]);
         // Built once: what makes a second build faster would only fill the disk.
         cargo.env("CARGO_INCREMENTAL", "0");
-        let status = cargo.arg("--target-dir").arg(&target).current_dir(&sources).status()?;
+        // Not from its own directory: cargo would join its compiler flags to ours, and build everything again for that.
+        cargo.arg("--manifest-path").arg(sources.join("Cargo.toml")).current_dir(binary::workspace());
+        let status = cargo.arg("--target-dir").arg(&target).status()?;
         ensure!(status.success(), "cargo build ended with {status}");
     }
     Ok(built)
@@ -59,7 +62,26 @@ fn check_out(directory: &Path, sources: &Path) -> anyhow::Result<()> {
     let found = git.wait()?;
     ensure!(found.success(), "this clone lacks the commit (a shallow one? `git fetch --unshallow` brings it): {found}");
     ensure!(unpacked.success(), "tar ended with {unpacked}");
+    build_like_today(&partial)?;
     fs::rename(&partial, sources).context("moving the sources to their place")
+}
+
+/// Gives the sources today's profiles and features of dependencies, so that what was compiled for the tests fits.
+fn build_like_today(sources: &Path) -> anyhow::Result<()> {
+    const FEATURES: &str = "raft/features";
+    let read = |workspace: &Path| anyhow::Ok(fs::read_to_string(workspace.join("Cargo.toml"))?.parse::<Table>()?);
+    let (today, mut manifest) = (read(binary::workspace())?, read(sources)?);
+    manifest["profile"] = today["profile"].clone();
+    manifest["workspace"]["members"].as_array_mut().context("the workspace has no members")?.push(FEATURES.into());
+    let dependencies = manifest["workspace"]["dependencies"].as_table_mut().context("it has no dependencies")?;
+    for (name, dependency) in today["workspace"]["dependencies"].as_table().context("we have no dependencies")? {
+        dependencies.entry(name).or_insert_with(|| dependency.clone());
+    }
+    fs::write(sources.join("Cargo.toml"), manifest.to_string())?;
+    let copied =
+        Command::new("cp").arg("-R").arg(binary::workspace().join(FEATURES)).arg(sources.join("raft")).status()?;
+    ensure!(copied.success(), "copying {FEATURES} ended with {copied}");
+    Ok(())
 }
 
 /// Copies what was compiled of other projects: cargo builds again only what differs. Times stay, because cargo compares them.
