@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// How long a seed may take, of the time that counts: many times what the longest need. A host that never yields is found by this alone.
 pub(super) const SEED_WITHIN: Duration = Duration::from_secs(90);
-/// How long it is waited for at all.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(900);
+/// How long it is waited for at all. Beside the tests, a long seed gets a thirtieth of a core for minutes.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(3600);
 
 /// What to think of a seed whose process has not ended yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,9 +54,9 @@ mod tests {
         assert_eq!(opinion(seconds(0), seconds(0)), Opinion::Wait(seconds(90)));
         assert_eq!(opinion(seconds(90), seconds(0)), Opinion::Stuck);
         assert_eq!(opinion(seconds(90), seconds(60)), Opinion::Wait(seconds(60)));
-        assert_eq!(opinion(seconds(880), seconds(850)), Opinion::Wait(seconds(20)));
-        assert_eq!(opinion(seconds(900), seconds(850)), Opinion::Slow);
-        assert_eq!(opinion(seconds(900), seconds(800)), Opinion::Stuck);
+        assert_eq!(opinion(seconds(3580), seconds(3550)), Opinion::Wait(seconds(20)));
+        assert_eq!(opinion(seconds(3600), seconds(3550)), Opinion::Slow);
+        assert_eq!(opinion(seconds(3600), seconds(3500)), Opinion::Stuck);
     }
 
     #[test]
