@@ -6,5 +6,6 @@ mod expression;
 pub mod grpc;
 pub mod http;
 pub mod proxies;
+mod rpcs;
 pub mod socket;
 pub mod wan;

@@ -1,7 +1,7 @@
 //! What clients of a host ask its agent, and the agent does not know: a server answers as its own HTTPS port does. The client's own token is
 //! in the request, and is checked here; that an agent has sent it gives no right.
 
-use std::{pin::Pin, sync::Arc};
+use std::sync::Arc;
 
 use async_stream::stream;
 use axum::Router;
@@ -10,14 +10,16 @@ use carrack_proto::{
     convert::agent::{call_from_wire, called_to_wire},
 };
 use carrack_roles::server::datacenters::{request_from_wire, response_to_wire};
-use futures::Stream;
 use tokio::{
     sync::{Semaphore, watch},
     time::sleep,
 };
 use tonic::{Request, Response, Status};
 
-use crate::http::{self, Edge, Listener, forwarded::answer_forwarded, serve::DRAIN_WITHIN};
+use crate::{
+    http::{self, Edge, Listener, forwarded::answer_forwarded, serve::DRAIN_WITHIN},
+    rpcs::{Answers, rpcs},
+};
 
 /// The most requests of all agents at once. Each may be a query that waits for minutes, and takes about 10 KiB.
 const CALLS_MAX: usize = 16_384;
@@ -37,11 +39,17 @@ impl Calls {
     }
 }
 
-#[tonic::async_trait]
 impl calls_server::Calls for Calls {
-    type CallStream = Pin<Box<dyn Stream<Item = Result<CallResponse, Status>> + Send>>;
+    type CallStream = Answers<CallResponse>;
 
-    async fn call(&self, request: Request<CallRequest>) -> Result<Response<Self::CallStream>, Status> {
+    rpcs! {
+        Calls:
+        call(CallRequest) -> Answers<CallResponse>;
+    }
+}
+
+impl Calls {
+    async fn call(&self, request: Request<CallRequest>) -> Result<Response<Answers<CallResponse>>, Status> {
         let place = self.places.clone().try_acquire_owned();
         let place = place.map_err(|_| Status::resource_exhausted("Rate limit reached, try again later"))?;
         let forwarded = call_from_wire(request.get_ref()).and_then(request_from_wire);

@@ -21,7 +21,7 @@ use tonic::{
 };
 
 use super::agents::process_of;
-use crate::http::parameters::parse_uuid;
+use crate::{http::parameters::parse_uuid, rpcs::rpcs};
 
 /// The most tokens at a time that are looked for at the leader: strangers with random UUIDs cost a round trip each.
 pub(super) const LOOK_UPS_MAX: usize = 64;
@@ -87,8 +87,14 @@ fn secret_of(metadata: &MetadataMap) -> Option<&str> {
     metadata.get("authorization")?.to_str().ok()?.strip_prefix("Bearer ")
 }
 
-#[tonic::async_trait]
 impl certificates_server::Certificates for Certificates {
+    rpcs! {
+        Certificates:
+        sign(SignRequest) -> SignResponse;
+    }
+}
+
+impl Certificates {
     async fn sign(&self, request: Request<SignRequest>) -> Result<Response<SignResponse>, Status> {
         let token = self.authenticate(request.metadata()).await?;
         request.extensions().get::<PeerIdentity>().into_iter().for_each(|peer| peer.place.keep());

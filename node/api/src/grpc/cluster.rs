@@ -19,6 +19,8 @@ use carrack_roles::server::{context::Context, task::PROPOSE_WITHIN};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use crate::rpcs::rpcs;
+
 /// How long a joiner waits for the leader to sign its certificate.
 const SIGNED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -75,8 +77,15 @@ impl Cluster {
     }
 }
 
-#[tonic::async_trait]
 impl cluster_server::Cluster for Cluster {
+    rpcs! {
+        Cluster:
+        find(FindRequest) -> FindResponse;
+        join(JoinRequest) -> JoinResponse;
+    }
+}
+
+impl Cluster {
     async fn find(&self, request: Request<FindRequest>) -> Result<Response<FindResponse>, Status> {
         let shown = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
         let applied = self.context.replica.state();

@@ -19,6 +19,8 @@ use carrack_roles::server::{context::Context, task::PROPOSE_WITHIN};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use crate::rpcs::rpcs;
+
 /// The service on one server.
 pub(super) struct Federation {
     context: Arc<Context>,
@@ -46,8 +48,15 @@ impl Federation {
     }
 }
 
-#[tonic::async_trait]
 impl federation_server::Federation for Federation {
+    rpcs! {
+        Federation:
+        welcome(WelcomeRequest) -> WelcomeResponse;
+        join(JoinFederationRequest) -> JoinFederationResponse;
+    }
+}
+
+impl Federation {
     async fn welcome(&self, request: Request<WelcomeRequest>) -> Result<Response<WelcomeResponse>, Status> {
         let request = request.into_inner();
         let state = self.authenticate(&request.secret, &request.datacenter).await?;

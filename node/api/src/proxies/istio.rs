@@ -17,7 +17,7 @@ use carrack_roles::server::{context::Context, desk::IssueError};
 use tonic::{Request, Response, Status};
 
 use super::{Refusal, Reviewer};
-use crate::grpc::MESSAGE_BYTES_MAX;
+use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
 /// The audience of the tokens that Istio's injector has Kubernetes make.
 const AUDIENCE: &str = "istio-ca";
@@ -33,8 +33,14 @@ pub fn service(context: Arc<Context>, auth_method: Option<Name>) -> IstioCertifi
     IstioCertificateServiceServer::new(Proxies(reviewer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-#[tonic::async_trait]
 impl IstioCertificateService for Proxies {
+    rpcs! {
+        Proxies:
+        create_certificate(IstioCertificateRequest) -> IstioCertificateResponse;
+    }
+}
+
+impl Proxies {
     async fn create_certificate(
         &self,
         request: Request<IstioCertificateRequest>,

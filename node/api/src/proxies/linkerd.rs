@@ -12,7 +12,7 @@ use carrack_roles::server::{context::Context, desk::IssueError, linkerd::Linkerd
 use tonic::{Request, Response, Status};
 
 use super::{Refusal, Reviewer};
-use crate::grpc::MESSAGE_BYTES_MAX;
+use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
 /// The audience of the tokens that Linkerd's injector has Kubernetes make.
 const AUDIENCE: &str = "identity.l5d.io";
@@ -32,8 +32,14 @@ pub fn service(context: Arc<Context>, linkerd: Arc<Linkerd>) -> IdentityServer<P
     IdentityServer::new(Proxies { reviewer, linkerd }).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-#[tonic::async_trait]
 impl Service for Proxies {
+    rpcs! {
+        Proxies:
+        certify(CertifyRequest) -> CertifyResponse;
+    }
+}
+
+impl Proxies {
     async fn certify(&self, request: Request<CertifyRequest>) -> Result<Response<CertifyResponse>, Status> {
         let CertifyRequest { identity, token, certificate_signing_request: csr } = request.into_inner();
         let lacks = [

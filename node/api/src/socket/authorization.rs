@@ -18,7 +18,7 @@ use carrack_roles::proxy::{AGAIN, SERVICE};
 use tonic::{Code, Request, Response, Status};
 
 use super::{caller_of, identities::Identities};
-use crate::http::authorize::Question;
+use crate::{http::authorize::Question, rpcs::rpcs};
 
 /// Where Envoy's filter for JWTs leaves what it has verified, by provider.
 const VERIFIED_JWTS: &str = "envoy.filters.http.jwt_authn";
@@ -134,8 +134,14 @@ fn answer(Authorized { is_allowed, reason, .. }: Authorized, ok_response: Option
     }
 }
 
-#[tonic::async_trait]
 impl authorization_server::Authorization for Authorization {
+    rpcs! {
+        Authorization:
+        check(CheckRequest) -> CheckResponse;
+    }
+}
+
+impl Authorization {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let caller = caller_of(&request)?;
         let asked = request.into_inner().attributes.unwrap_or_default();

@@ -7,7 +7,8 @@ use carrack_authority::spiffe::Name;
 use carrack_proto::socket::{Change, ChangesRequest, connections_server};
 use tonic::{Request, Response, Status};
 
-use super::{Answers, caller_of, identities::Identities};
+use super::{caller_of, identities::Identities};
+use crate::rpcs::{Answers, rpcs};
 
 pub(super) struct Connections(Arc<Identities>);
 
@@ -17,11 +18,17 @@ impl Connections {
     }
 }
 
-#[tonic::async_trait]
 impl connections_server::Connections for Connections {
     type ChangesStream = Answers<Change>;
 
-    async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<Self::ChangesStream>, Status> {
+    rpcs! {
+        Connections:
+        changes(ChangesRequest) -> Answers<Change>;
+    }
+}
+
+impl Connections {
+    async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<Answers<Change>>, Status> {
         let caller = caller_of(&request)?;
         let service = Name::parse_service("service", &request.into_inner().service);
         let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;

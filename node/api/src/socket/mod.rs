@@ -11,7 +11,7 @@ mod jwt_svids;
 mod secrets;
 mod workload;
 
-use std::{io, path::Path, pin::Pin, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use carrack_host::{
     local_sockets::{Caller, LocalSockets},
@@ -23,7 +23,6 @@ use carrack_proto::{
     envoy_secrets::secret_discovery_service_server::SecretDiscoveryServiceServer,
     socket::connections_server::ConnectionsServer, workload::spiffe_workload_api_server::SpiffeWorkloadApiServer,
 };
-use futures::Stream;
 use tokio::sync::watch;
 use tonic::{Request, Status, service::Routes};
 
@@ -41,8 +40,6 @@ use super::{grpc::host_server, http::host::HostEdge};
 
 /// The largest question: a request's headers and its client's chain, which Envoy passes on.
 const QUESTION_BYTES_MAX: usize = 256 * 1024;
-
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The agent's socket, before it is served.
 pub struct Socket {

@@ -19,9 +19,10 @@ use carrack_roles::agent::leaf_source::KeptLeaf;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Answers, caller_of,
+    caller_of,
     identities::{Identities, Identity},
 };
+use crate::rpcs::{Answers, rpcs};
 
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 const VALIDATOR: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.SPIFFECertValidatorConfig";
@@ -122,14 +123,21 @@ fn check(asked: &DiscoveryRequest) -> Result<(), Status> {
     Ok(())
 }
 
-#[tonic::async_trait]
 impl secret_discovery_service_server::SecretDiscoveryService for Secrets {
     type StreamSecretsStream = Answers<DiscoveryResponse>;
 
+    rpcs! {
+        Secrets:
+        stream_secrets(Streaming<DiscoveryRequest>) -> Answers<DiscoveryResponse>;
+        fetch_secrets(DiscoveryRequest) -> DiscoveryResponse;
+    }
+}
+
+impl Secrets {
     async fn stream_secrets(
         &self,
         request: Request<Streaming<DiscoveryRequest>>,
-    ) -> Result<Response<Self::StreamSecretsStream>, Status> {
+    ) -> Result<Response<Answers<DiscoveryResponse>>, Status> {
         let (identities, caller) = (self.0.clone(), caller_of(&request)?);
         let mut requests = request.into_inner();
         let mut identity = identities.of(&caller).await?;

@@ -14,10 +14,11 @@ use carrack_proto::workload::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    Answers, caller_of,
+    caller_of,
     identities::{Identities, Identity, Roots},
     jwt_svids,
 };
+use crate::rpcs::{Answers, rpcs};
 
 /// What each request must have among its metadata: no web page can send it.
 const HEADER: (&str, &str) = ("workload.spiffe.io", "true");
@@ -66,16 +67,26 @@ fn federated(roots: &Roots) -> BTreeMap<String, Bytes> {
     others.map(|(trust_domain, roots)| (format!("spiffe://{trust_domain}"), joined(&roots))).collect()
 }
 
-#[tonic::async_trait]
 impl spiffe_workload_api_server::SpiffeWorkloadApi for WorkloadApi {
     type FetchX509SVIDStream = Answers<X509svidResponse>;
     type FetchX509BundlesStream = Answers<X509BundlesResponse>;
     type FetchJWTBundlesStream = Answers<JwtBundlesResponse>;
 
+    rpcs! {
+        WorkloadApi:
+        fetch_x509svid(X509svidRequest) -> Answers<X509svidResponse>;
+        fetch_x509_bundles(X509BundlesRequest) -> Answers<X509BundlesResponse>;
+        fetch_jwtsvid(JwtsvidRequest) -> JwtsvidResponse;
+        fetch_jwt_bundles(JwtBundlesRequest) -> Answers<JwtBundlesResponse>;
+        validate_jwtsvid(ValidateJwtsvidRequest) -> ValidateJwtsvidResponse;
+    }
+}
+
+impl WorkloadApi {
     async fn fetch_x509svid(
         &self,
         request: Request<X509svidRequest>,
-    ) -> Result<Response<Self::FetchX509SVIDStream>, Status> {
+    ) -> Result<Response<Answers<X509svidResponse>>, Status> {
         check(&request)?;
         let (identities, caller) = (self.0.clone(), caller_of(&request)?);
         let mut identity = identities.of(&caller).await?;
@@ -90,7 +101,7 @@ impl spiffe_workload_api_server::SpiffeWorkloadApi for WorkloadApi {
     async fn fetch_x509_bundles(
         &self,
         request: Request<X509BundlesRequest>,
-    ) -> Result<Response<Self::FetchX509BundlesStream>, Status> {
+    ) -> Result<Response<Answers<X509BundlesResponse>>, Status> {
         check(&request)?;
         let identities = self.0.clone();
         let mut roots = identities.roots().await?;
@@ -116,7 +127,7 @@ impl spiffe_workload_api_server::SpiffeWorkloadApi for WorkloadApi {
     async fn fetch_jwt_bundles(
         &self,
         request: Request<JwtBundlesRequest>,
-    ) -> Result<Response<Self::FetchJWTBundlesStream>, Status> {
+    ) -> Result<Response<Answers<JwtBundlesResponse>>, Status> {
         check(&request)?;
         let identities = self.0.clone();
         let mut roots = identities.roots().await?;

@@ -13,7 +13,10 @@ use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{Named, REQUEST_BYTES_MAX, WanParts, ended, malformed, peer, shares::Shares, stopping};
-use crate::http::{self, Edge, Listener, serve::DRAIN_WITHIN};
+use crate::{
+    http::{self, Edge, Listener, serve::DRAIN_WITHIN},
+    rpcs::rpcs,
+};
 
 /// The service on one server.
 pub struct Calls {
@@ -37,8 +40,14 @@ pub fn calls(edge: &Arc<Edge>, parts: &WanParts) -> InterceptedService<calls_ser
     InterceptedService::new(server, name_datacenter)
 }
 
-#[tonic::async_trait]
 impl calls_server::Calls for Calls {
+    rpcs! {
+        Calls:
+        call(CallRequest) -> CallResponse;
+    }
+}
+
+impl Calls {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
         let peer = peer(&request)?;
         let share = self.shares.of(&peer.datacenter);

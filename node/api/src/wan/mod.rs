@@ -5,7 +5,7 @@ mod calls;
 pub(crate) mod shares;
 mod tables;
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command,
@@ -37,13 +37,15 @@ use carrack_proto::{
     },
 };
 use carrack_roles::server::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
-use futures::Stream;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
 pub use self::calls::calls;
 use self::shares::Shares;
-use crate::grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
+use crate::{
+    grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX},
+    rpcs::{Answers, rpcs},
+};
 
 /// The largest request of another datacenter: one of its clients' with the largest body, path and headers that the edge reads. Memory for
 /// it is taken before anybody's share is asked.
@@ -110,10 +112,20 @@ fn peer<T>(request: &Request<T>) -> Result<ServerId, Status> {
     peer.map(|peer| peer.server.clone()).ok_or_else(|| Status::unauthenticated("the sender is not known"))
 }
 
-#[tonic::async_trait]
 impl wan_server::Wan for WanService {
-    type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
+    type FollowStream = Answers<FollowResponse>;
 
+    rpcs! {
+        WanService:
+        sign_issuer(SignIssuerRequest) -> SignIssuerResponse;
+        follow(FollowRequest) -> Answers<FollowResponse>;
+        announce(AnnounceRequest) -> AnnounceResponse;
+        stand(StandRequest) -> StandResponse;
+        publish_jwt_key(PublishJwtKeyRequest) -> PublishJwtKeyResponse;
+    }
+}
+
+impl WanService {
     async fn sign_issuer(&self, request: Request<SignIssuerRequest>) -> Result<Response<SignIssuerResponse>, Status> {
         let peer = peer(&request)?;
         let message = request.into_inner();
@@ -135,7 +147,7 @@ impl wan_server::Wan for WanService {
         Ok(Response::new(SignIssuerResponse { certificate: der_to_wire(&certificate) }))
     }
 
-    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
+    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Answers<FollowResponse>>, Status> {
         let peer = peer(&request)?;
         let message = request.into_inner();
         let table = table_from_wire(message.table).map_err(malformed)?;

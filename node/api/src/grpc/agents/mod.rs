@@ -4,7 +4,7 @@ mod look_ups;
 mod readable;
 mod stream;
 
-use std::{net::IpAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
 use carrack_authority::{
@@ -33,14 +33,16 @@ use carrack_roles::server::{
     desk::{DnsNames, Granted, IssueRequest},
     task::PROPOSE_WITHIN,
 };
-use futures::Stream;
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use super::certificates::{LOOK_UP_WITHIN, LOOK_UPS_MAX, status};
-use crate::http::{
-    Edge,
-    callers::{HostProgram, log_in_program},
+use crate::{
+    http::{
+        Edge,
+        callers::{HostProgram, log_in_program},
+    },
+    rpcs::{Answers, rpcs},
 };
 
 /// How long an agent's stream waits for the record of its feature level.
@@ -167,10 +169,21 @@ fn address_of(agent: &Agent, context: &Context) -> Option<IpAddr> {
 const NOT_AN_AGENT: &str = "this key is no agent's: it was removed, or its host has joined anew; \
      make another token with `carrack token agent`, and start the agent with `--join` and an empty data directory";
 
-#[tonic::async_trait]
 impl agents_server::Agents for Agents {
-    type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
+    type FollowStream = Answers<FollowResponse>;
 
+    rpcs! {
+        Agents:
+        join(JoinRequest) -> OwnCertificate;
+        renew(RenewRequest) -> OwnCertificate;
+        leave(Nothing) -> Nothing;
+        log_in(Caller) -> LoggedIn;
+        report(Traffic) -> Nothing;
+        follow(Streaming<FollowRequest>) -> Answers<FollowResponse>;
+    }
+}
+
+impl Agents {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<OwnCertificate>, Status> {
         let from = request.extensions().get::<PeerIdentity>().map(|peer| peer.address.ip());
         let JoinRequest { secret, node_name, csr } = request.into_inner();
@@ -241,7 +254,10 @@ impl agents_server::Agents for Agents {
         Ok(Response::new(Nothing {}))
     }
 
-    async fn follow(&self, request: Request<Streaming<FollowRequest>>) -> Result<Response<Self::FollowStream>, Status> {
+    async fn follow(
+        &self,
+        request: Request<Streaming<FollowRequest>>,
+    ) -> Result<Response<Answers<FollowResponse>>, Status> {
         let caught_up = self.context.catch_up(Instant::now() + LOOK_UP_WITHIN).await;
         caught_up.map_err(|error| Status::unavailable(format!("this server has just started: {error}")))?;
         let agent = agent_of(&request, &self.context)?;
@@ -257,7 +273,7 @@ impl agents_server::Agents for Agents {
         let follower = stream::Follower::new(self.context.clone(), self.look_ups.clone(), (agent, presence), reads);
         let applied = self.context.replica.state();
         let time = applied.state.clock().by_clocks(applied.log_time());
-        let stream: Self::FollowStream = Box::pin(follower.run(request.into_inner()));
+        let stream: Answers<FollowResponse> = Box::pin(follower.run(request.into_inner()));
         let mut response = Response::new(stream);
         // In the place of this server's own clock, which may be the wrong one.
         if let Some(date) = http_date::write(time).and_then(|date| date.parse().ok()) {
