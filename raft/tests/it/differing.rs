@@ -92,20 +92,34 @@ async fn write_until(replica: &Replica, what: &str, is_there: impl Fn() -> bool)
     }
 }
 
+/// Begins anew where the states were compared before the odd server led.
+async fn led_by_an_odd_server() -> (Cluster, Replica) {
+    for _ in 0..5 {
+        let mut cluster = Cluster::formed(3, Tuning { told_every: Duration::from_secs(5), ..often() }).await;
+        let leader = cluster.leader().await;
+        start_with_another_state(&mut cluster, leader, leader % 3 + 1).await;
+        let (odd, deadline) = (cluster.replica(leader % 3 + 1), soon());
+        while odd.refusal().is_none() && Instant::now() < deadline {
+            let leader = cluster.replica(cluster.leader().await);
+            if leader.node() == odd.node() {
+                return (cluster, odd);
+            }
+            // It may have lost its leadership meanwhile; the next round shows who leads.
+            drop(leader.transfer_leadership(odd.node(), deadline).await);
+        }
+    }
+    panic!("the odd server never led");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_another_state_than_a_majority_decides_nothing_more_although_its_clients_write() {
-    // States are compared so seldom that it leads before.
-    let mut cluster = Cluster::formed(3, Tuning { told_every: Duration::from_secs(5), ..often() }).await;
-    let leader = cluster.leader().await;
-    let odd = leader % 3 + 1;
-    start_with_another_state(&mut cluster, leader, odd).await;
-    let (sound, odd) = (cluster.replica(leader), cluster.replica(odd));
-    let handed = sound.transfer_leadership(odd.node(), soon()).await;
-    assert!(handed.is_ok() || odd.refusal().is_some(), "{handed:?}");
+    let (cluster, odd) = led_by_an_odd_server().await;
+    let other = odd.node().0 % 3 + 1;
+    let sound = cluster.replica(other);
     write_until(&odd, "its refusal", || odd.refusal().is_some()).await;
     write_until(&odd, "another leader", || sound.heard_leader().is_some_and(|leader| leader != odd.node())).await;
     assert_eq!(odd.propose(Command::SetHalt { halted: true }, soon()).await, Err(ProposeError::NoLeader));
-    cluster.halt(leader, true).await;
+    cluster.halt(other, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
