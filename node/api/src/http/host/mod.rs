@@ -97,7 +97,7 @@ pub(super) type Handler = fn(HostCall) -> BoxFuture<'static, Result<Response, Ht
 /// The methods of a path, and what answers them.
 pub(super) type Route = (&'static [Method], &'static str, Handler);
 
-/// Every route. Whatever needs a token asks [`HostCall::rights`] for it; the others are public, as on a server.
+/// Every route. Whatever needs a token asks `HostCall::rights` for it; the others are public, as on a server.
 pub static ROUTES: &[Route] = &[
     // PUT is py-consul's method for it.
     (&[Method::POST, Method::PUT], "/v1/agent/connect/authorize", |call| Box::pin(authorize::answer(call))),
