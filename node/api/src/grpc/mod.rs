@@ -88,3 +88,37 @@ pub fn routes(context: &Arc<Context>, edge: &Arc<Edge>) -> Routes {
         .add_service(federation.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(calls)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{future::ready, io, sync::Mutex};
+
+    use axum::{Router, http};
+    use carrack_raft::ports::BoxedStream;
+    use carrack_roles::server::grpc_client::connect;
+    use futures::{StreamExt, stream};
+    use tower::ServiceExt;
+
+    use super::*;
+
+    /// Whether a request is answered that takes ten minutes.
+    async fn waits_long(mut server: Server) -> bool {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let slow = Router::new().fallback(|| async {
+            tokio::time::sleep(Duration::from_secs(600)).await;
+            [("grpc-status", "0")]
+        });
+        let accepted = stream::iter([io::Result::Ok(far)]).chain(stream::pending());
+        tokio::spawn(server.add_routes(slow.into()).serve_with_incoming(accepted));
+        let near = Mutex::new(Some(Box::new(near) as BoxedStream));
+        let channel = connect(|endpoint| endpoint, move || ready(Ok(near.lock().unwrap().take().unwrap()))).await;
+        let request = http::Request::post("/slow").body(tonic::body::Body::empty()).unwrap();
+        channel.unwrap().oneshot(request).await.unwrap().headers()["grpc-status"] == "0"
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_may_take_longer_than_the_request_of_a_client() {
+        assert!(waits_long(raft_server()).await);
+        assert!(!waits_long(limited_server()).await);
+    }
+}
