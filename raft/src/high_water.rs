@@ -30,9 +30,9 @@ pub(crate) struct HighWaterFile {
 
 impl HighWaterFile {
     /// Reads the file, or `None` if there is none.
-    pub(crate) fn read(files: &Arc<dyn Files>) -> Result<Option<HighWater>, HighWaterError> {
+    pub(crate) fn read(files: &Arc<dyn Files>, node: NodeId) -> Result<Option<HighWater>, HighWaterError> {
         let Some(bytes) = files.read(NAME).map_err(HighWaterError::Read)? else { return Ok(None) };
-        stored::decode(Kind::HighWater, &bytes).map(Some).map_err(HighWaterError::Damaged)
+        stored::decode(Kind::HighWater, &bytes).map(Some).map_err(|source| HighWaterError::Damaged { node, source })
     }
 
     /// The file with this content; writes nothing.
@@ -128,8 +128,13 @@ pub enum HighWaterError {
     #[error("the high-water file cannot be encoded")]
     Encode(#[source] stored::EncodeError),
     /// The file is not what was written.
-    #[error("the high-water file is damaged")]
-    Damaged(#[source] stored::DecodeError),
+    #[error("the high-water file is damaged, so nobody knows whether the log is whole: {}", rejoin(*node))]
+    Damaged {
+        /// The server.
+        node: NodeId,
+        /// What is wrong.
+        source: stored::DecodeError,
+    },
     /// The log's end is lost.
     #[error("the log ends at entry {found}, but entry {expected} was durable: its end is lost: {}", rejoin(*node))]
     Behind {

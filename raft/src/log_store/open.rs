@@ -74,7 +74,7 @@ type Opened = (Window, Box<dyn Engine>, HighWaterFile);
 pub(super) async fn open(owner: Owner, engine: OpenEngine, files: Arc<dyn Files>) -> Result<Opened, LogError> {
     let node = owner.node;
     let mut engine = engine()?;
-    let file = HighWaterFile::read(&files)?;
+    let file = HighWaterFile::read(&files, node)?;
     let identity: Option<StoreIdentity> = read_record(&*engine, Slot::Identity, Kind::StoreIdentity)?;
     let mut window = read_window(&mut *engine)?;
     let last = window.last_index();

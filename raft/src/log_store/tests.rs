@@ -241,7 +241,7 @@ async fn a_damaged_high_water_file_is_a_named_error() {
         bad[at] ^= 4;
         std::fs::write(&path, &bad).unwrap();
         let error = on_disk(place.path(), &disk, OWNER).await.err().unwrap();
-        assert!(matches!(error, LogError::HighWater(HighWaterError::Damaged(_))), "{error}");
+        assert!(matches!(error, LogError::HighWater(HighWaterError::Damaged { .. })), "{error}");
     }
 }
 

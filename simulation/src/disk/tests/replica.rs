@@ -134,7 +134,7 @@ fn a_replica_refuses_a_disk_that_is_damaged_or_has_forgotten() {
     assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::FileLost { .. })));
     disk.restore(&image);
     disk.once(DiskFault::FlipBitInHighWater);
-    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::Damaged(_))));
+    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::Damaged { .. })));
     disk.wipe_part("log");
     assert!(matches!(refusal(&disk), LogError::HighWater(_)));
     disk.wipe();
