@@ -2,6 +2,7 @@
 //! (RFC 5280 section 4.1.2.5), with a chain that leads to the roots it was told, in order, complete and without a root.
 
 use carrack_authority::{
+    id::KeyId,
     key::PublicKey,
     spiffe::Identity,
     time::Timestamp,
@@ -86,7 +87,8 @@ pub fn nests(shared: &Shared, facts: &CertificateFacts, leaf: &Leaf) {
                 format!("{:?} does not follow {:?} in the chain of {}", outer.key_id, inner.key_id, leaf.identity);
             return shared.violate("served_chain_minimal", text);
         }
-        if inner.not_after > outer.not_after || inner.not_before < outer.not_before {
+        let begins_early = inner.not_before < outer.not_before && !is_earliest_bridge(shared, &outer);
+        if inner.not_after > outer.not_after || begins_early {
             let text = format!(
                 "{} .. {} is not within {} .. {}",
                 inner.not_before, inner.not_after, outer.not_before, outer.not_after
@@ -95,6 +97,13 @@ pub fn nests(shared: &Shared, facts: &CertificateFacts, leaf: &Leaf) {
         }
         inner = outer;
     }
+}
+
+/// Whether it is a bridge that begins with the root that signed it, and so cannot begin earlier. The new root and its issuers can, by a
+/// clock that was behind; no path to the former root is valid then, whatever they say.
+fn is_earliest_bridge(shared: &Shared, facts: &CertificateFacts) -> bool {
+    let begin_of = |root: Option<KeyId>| shared.book().generations.begin_of(&root?);
+    begin_of(facts.key_id).is_some() && begin_of(facts.authority_key_id) == Some(facts.not_before)
 }
 
 #[cfg(test)]

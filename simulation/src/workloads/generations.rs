@@ -9,6 +9,7 @@ use carrack_authority::{
     id::{KeyId, Revision},
     root::Ca,
     rotation::{Rotation, RotationCause},
+    time::Timestamp,
 };
 
 use crate::world::PRIMARY;
@@ -19,6 +20,7 @@ pub(crate) struct Generations {
     published: BTreeMap<(usize, KeyId), Revision>,
     former: BTreeMap<KeyId, KeyId>,
     without_bridge: BTreeSet<KeyId>,
+    begins: BTreeMap<KeyId, Timestamp>,
 }
 
 impl Generations {
@@ -26,6 +28,7 @@ impl Generations {
     pub(crate) fn note(&mut self, datacenter: usize, before: &State, after: &State) {
         for root in after.roots(Ca::Mesh).bundle() {
             self.note_published(datacenter, root.made.id, root.created);
+            self.begins.insert(root.made.id, root.made.not_before);
         }
         let active = |state: &State| state.roots(Ca::Mesh).active().map(|root| root.made.id);
         // A secondary may leave activations out.
@@ -45,6 +48,11 @@ impl Generations {
     pub(crate) fn is_unknown(&self, datacenter: usize, revision: Revision, root: &KeyId) -> bool {
         let published = self.published.get(&(datacenter, *root));
         self.without_bridge.contains(root) && published.is_none_or(|published| revision < *published)
+    }
+
+    /// When a root begins that is or was in a bundle.
+    pub(crate) fn begin_of(&self, root: &KeyId) -> Option<Timestamp> {
+        self.begins.get(root).copied()
     }
 
     fn note_published(&mut self, datacenter: usize, root: KeyId, created: Revision) {
