@@ -14,7 +14,8 @@ const FIRST: u16 = 12_000;
 /// How many ports there are to choose from.
 const COUNT: u16 = 20_000;
 
-/// An address on loopback whose port is free, and that no other call in this process gets.
+/// An address on loopback whose port is free, and that no other call in this process gets. Nobody gets the port after it: a Vault
+/// in dev mode listens there too.
 ///
 /// # Panics
 /// Panics if every port of the range is taken.
@@ -24,7 +25,7 @@ pub fn free_address() -> SocketAddr {
     let start = std::process::id().wrapping_mul(331) % u32::from(COUNT);
     for _ in 0..COUNT {
         let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-        let offset = u16::try_from((start + step) % u32::from(COUNT)).expect("it is below COUNT");
+        let offset = u16::try_from((start + step) * 2 % u32::from(COUNT)).expect("it is below COUNT");
         let address = SocketAddr::from(([127, 0, 0, 1], FIRST + offset));
         if TcpListener::bind(address).is_ok() {
             return address;
