@@ -46,12 +46,12 @@ impl PrivateCa {
         if self.is_active_already(&arn).await? {
             return Ok(arn);
         }
-        let csr_pem = self.request_of(&arn).await?;
-        let template = "RootCACertificate/V1";
-        let order = Order { template, signer: key, csr_pem: &csr_pem, not_before: None, not_after, name };
-        let certificate = self.issue(&arn, order).await?;
-        self.install(&arn, certificate).await?;
-        Ok(arn)
+        let Err(error) = self.activate(&arn, name, key, not_after).await else { return Ok(arn) };
+        // Another server may have installed its own certificate before any of the steps.
+        match self.active_key(&arn).await {
+            Ok(_) => Ok(arn),
+            Err(_) => Err(error),
+        }
     }
 
     /// The CA whose subject has this common name, unless it is deleted or was never made.
@@ -137,14 +137,15 @@ impl PrivateCa {
         }
     }
 
-    async fn install(&self, arn: &str, certificate: String) -> Result<(), AwsError> {
+    /// Has the CA sign its own certificate, and installs that.
+    async fn activate(&self, arn: &str, name: &str, key: KeyAlgorithm, not_after: SystemTime) -> Result<(), AwsError> {
+        let csr_pem = self.request_of(arn).await?;
+        let template = "RootCACertificate/V1";
+        let order = Order { template, signer: key, csr_pem: &csr_pem, not_before: None, not_after, name };
+        let certificate = self.issue(arn, order).await?;
         let asked = self.client.import_certificate_authority_certificate().certificate_authority_arn(arn);
-        let Err(error) = asked.certificate(Blob::new(certificate)).send().await else { return Ok(()) };
-        // Another server may have installed its own in the meantime.
-        match self.active_key(arn).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(failed("ImportCertificateAuthorityCertificate", arn)(error)),
-        }
+        let installed = asked.certificate(Blob::new(certificate)).send().await;
+        installed.map(drop).map_err(failed("ImportCertificateAuthorityCertificate", arn))
     }
 }
 
