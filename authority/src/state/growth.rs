@@ -23,7 +23,71 @@ impl State {
             | Command::PutIntention { expected, .. }
             | Command::PutServiceNames { expected, .. } => is_new(expected),
             Command::PutServiceIntentions { destination, .. } => !self.intentions.has_destination(destination),
-            _ => false,
+            Command::Bootstrap(_)
+            | Command::RaiseFeatureLevel { .. }
+            | Command::CreateJoinToken(_)
+            | Command::AdmitServer(_)
+            | Command::AnnounceServer { .. }
+            | Command::RequestServerCertificate { .. }
+            | Command::RecordServerCertificate { .. }
+            | Command::RequestRemoval { .. }
+            | Command::RemoveServer { .. }
+            | Command::PublishRoot { .. }
+            | Command::ActivateRoot { .. }
+            | Command::ResealRoot { .. }
+            | Command::RequestIssuer(_)
+            | Command::RecordIssuer(_)
+            | Command::SetHalt { .. }
+            | Command::SetCaConfig { .. }
+            | Command::BootstrapAcl { .. }
+            | Command::DeleteToken { .. }
+            | Command::DeletePolicy { .. }
+            | Command::BootstrapSecondary { .. }
+            | Command::CreateFederationToken(_)
+            | Command::AdmitDatacenter(_)
+            | Command::AnnounceDatacenter(_)
+            | Command::RemoveDatacenter { .. }
+            | Command::RecordRemoteIssuer(_)
+            | Command::FollowPrimary(_)
+            | Command::AnnounceServersOf { .. }
+            | Command::RemoveAgent { .. }
+            | Command::DeleteIntention { .. }
+            | Command::DeleteServiceIntentions { .. }
+            | Command::RevokeLeaf { .. }
+            | Command::AcknowledgeBundle { .. }
+            | Command::RevokeIssuer { .. }
+            | Command::StartRotation(_)
+            | Command::PublishRotationRoot { .. }
+            | Command::BridgeRoot { .. }
+            | Command::ControlRotation { .. }
+            | Command::RollBack { .. }
+            | Command::FinishRotation { .. }
+            | Command::PruneRoot { .. }
+            | Command::TaintRoot { .. }
+            | Command::RevokeRoot { .. }
+            | Command::FollowActivation { .. }
+            | Command::SetRotationPeriod { .. }
+            | Command::AnnounceStanding { .. }
+            | Command::AnnounceReader { .. }
+            | Command::RecordClocks { .. }
+            | Command::SetTimeBack { .. }
+            | Command::DeleteUnusedToken { .. }
+            | Command::ReplaceServerRoot { .. }
+            | Command::PruneServerRoot { .. }
+            | Command::ReportCompromise { .. }
+            | Command::CloseCompromise { .. }
+            | Command::CreateJoinTokenBy { .. }
+            | Command::DeleteRole { .. }
+            | Command::DescribeCaConfig { .. }
+            | Command::DeleteAuthMethod { .. }
+            | Command::DeleteBindingRule { .. }
+            | Command::PutOutsideProvider { .. }
+            | Command::PutRequestedRoot { .. }
+            | Command::DeleteRequestedRoot { .. }
+            | Command::PublishJwtKey(_)
+            | Command::ConfirmJwtKey { .. }
+            | Command::DeleteJwtKey { .. }
+            | Command::DeleteFederatedBundle { .. } => false,
         }
     }
 }
