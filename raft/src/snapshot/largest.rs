@@ -1,5 +1,7 @@
 //! Each table full of the largest records that its limits allow: what has been accepted can be written, sent and read again.
 
+mod smaller;
+
 use std::sync::Arc;
 
 use carrack_authority::{
@@ -66,15 +68,21 @@ fn certificate() -> Der {
     Der::from(vec![7; CERTIFICATE_BYTES_MAX])
 }
 
-fn head() -> [StateRecord; 2] {
+/// What stands before these records.
+fn head(table: &[StateRecord]) -> [StateRecord; 2] {
+    let last = table.iter().rev().find_map(|record| match record {
+        StateRecord::Issuance(last) => Some((last.hash, last.sequence)),
+        _ => None,
+    });
+    let (issuance_head, issuance_length) = last.unwrap_or((digest(0), 0));
     let head = StateHead {
         index: 9,
         now: Timestamp(9),
-        next_node: NodeId(2),
+        next_node: NodeId(1000),
         mesh_activation: 1,
         server_activation: 1,
-        issuance_head: digest(0),
-        issuance_length: 0,
+        issuance_head,
+        issuance_length,
         acl_bootstrapped: Revision(0),
         config: Default::default(),
     };
@@ -255,8 +263,75 @@ fn auth_method(number: u32) -> StateRecord {
     }))
 }
 
+/// What no record of a kind exceeds. Every kind is named, so that a new one does not compile: give it a test with its largest records,
+/// here or in `smaller`.
+fn bytes_max(record: &StateRecord) -> usize {
+    match record {
+        StateRecord::Root(..)
+        | StateRecord::Policy(..)
+        | StateRecord::Role(..)
+        | StateRecord::Token(..)
+        | StateRecord::HiddenToken(..)
+        | StateRecord::AuthMethod(..)
+        | StateRecord::Intention(..)
+        | StateRecord::SourceOrder(..) => 2 * COMMAND_BYTES_MAX,
+        StateRecord::Member(..)
+        | StateRecord::Issuer(..)
+        | StateRecord::IssuerRequest(..)
+        | StateRecord::Datacenter(..)
+        | StateRecord::RemoteIssuer(..)
+        | StateRecord::WrittenCaConfig(..)
+        | StateRecord::BindingRule(..)
+        | StateRecord::NamesOfIssuance(..)
+        | StateRecord::ServiceNames(..)
+        | StateRecord::OutsideProvider(..)
+        | StateRecord::RequestedRoot(..)
+        | StateRecord::JwtKey(..)
+        | StateRecord::FederatedBundle(..) => 128 << 10,
+        StateRecord::Head(..)
+        | StateRecord::Cluster(..)
+        | StateRecord::RemovedMember(..)
+        | StateRecord::JoinToken(..)
+        | StateRecord::Issuance(..)
+        | StateRecord::Modified(..)
+        | StateRecord::Primary(..)
+        | StateRecord::FederationToken(..)
+        | StateRecord::Followed(..)
+        | StateRecord::Changed(..)
+        | StateRecord::Forgotten(..)
+        | StateRecord::ServersOf(..)
+        | StateRecord::Agent(..)
+        | StateRecord::AgentToken(..)
+        | StateRecord::Revocation(..)
+        | StateRecord::Acknowledgement(..)
+        | StateRecord::RevokedIssuer(..)
+        | StateRecord::Rotation(..)
+        | StateRecord::LastRotation(..)
+        | StateRecord::Fence(..)
+        | StateRecord::TaintedRoot(..)
+        | StateRecord::Standing(..)
+        | StateRecord::HeardActivation(..)
+        | StateRecord::PrimaryHalted(..)
+        | StateRecord::RotationPeriod(..)
+        | StateRecord::Reader(..)
+        | StateRecord::Clock(..)
+        | StateRecord::TakenBack(..)
+        | StateRecord::CompromisedServer(..)
+        | StateRecord::JoinTokenBy(..)
+        | StateRecord::AdmittedBy(..)
+        | StateRecord::BundleVersion(..)
+        | StateRecord::Flow(..) => 4 << 10,
+    }
+}
+
 async fn comes_back_everywhere(table: Vec<StateRecord>) {
-    let state = State::from_records(head().into_iter().chain(table)).unwrap();
+    let all: Vec<_> = head(&table).into_iter().chain(table).collect();
+    for (place, record) in all.iter().enumerate() {
+        let bytes = stored::encoded_length(record).unwrap();
+        assert!(bytes <= bytes_max(record), "record {place} has {bytes} bytes");
+    }
+    let count = all.len();
+    let state = State::from_records(all).unwrap();
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let sender = built_of(from.path(), meta(9), state.clone()).await;
     let (_, loaded) = open(from.path()).await.unwrap();
@@ -265,7 +340,8 @@ async fn comes_back_everywhere(table: Vec<StateRecord>) {
     let received = send(&sender, &receiver, meta(9)).await.unwrap();
     let (_, installed) = receiver.keep(received).await.unwrap();
     assert!(installed.to_records().eq(state.to_records()), "on another server");
-    assert!(records(&installed).len() > 2 && file_of(to.path(), 9).exists());
+    assert_eq!(records(&installed).len(), count);
+    assert!(file_of(to.path(), 9).exists());
 }
 
 #[tokio::test]
@@ -315,7 +391,7 @@ fn the_largest_records_of_the_primary_fit_in_the_commands_of_those_that_follow_i
     let records =
         roots.map(|number| root(Ca::Mesh, number)).chain((0..5).map(policy)).chain((0..5).map(role)).chain(tokens);
     let records = records.chain((0..5).map(intention)).chain((1..9).map(datacenter)).chain(modified);
-    let state = State::from_records(head().into_iter().chain(records)).unwrap();
+    let state = State::from_records(head(&[]).into_iter().chain(records)).unwrap();
     let mut largest = 0;
     for table in Table::ALL {
         let mut from = Cursor::default();
