@@ -39,7 +39,10 @@ use tokio::{
 use tonic::transport::server::Connected;
 use uuid::Uuid;
 
-use crate::slow_stream::{Rate, SlowStream};
+use crate::{
+    probe::{Probe, Probed},
+    slow_stream::{Rate, SlowStream},
+};
 
 pub(crate) const CLUSTER: Uuid = Uuid::from_u128(0xca55_ac4e);
 const START: u64 = 1_800_000_000_000;
@@ -62,6 +65,8 @@ pub(crate) struct World {
     pub(crate) slow: Mutex<BTreeMap<u64, Rate>>,
     /// These servers are called, and cannot call.
     pub(crate) silent: Mutex<BTreeSet<u64>>,
+    /// Watches the disks.
+    pub(crate) probe: Arc<Probe>,
 }
 
 struct View(Arc<World>);
@@ -366,9 +371,10 @@ impl Cluster {
     fn ports(&self, node: u64, threads: CountedThreads) -> ReplicaPorts {
         let directory = self.directory(node);
         let log = directory.join("log");
+        let probe = self.world.probe.clone();
         ReplicaPorts {
-            files: Arc::new(Directory::open(directory).unwrap()),
-            engine: Box::new(move || Ok(Box::new(SledEngine::open(&log)?))),
+            files: Arc::new(Probed(Directory::open(directory).unwrap(), probe.clone())),
+            engine: Box::new(move || Ok(Box::new(Probed(SledEngine::open(&log)?, probe)))),
             workers: Arc::new(threads),
             dialer: Arc::new(LinkDialer { plain: PlainDialer { me: node }, world: self.world.clone() }),
             directory: Arc::new(View(self.world.clone())),

@@ -8,6 +8,7 @@ mod crashes;
 mod differing;
 mod forwarding;
 mod network;
+mod probe;
 mod slow_links;
 mod slow_stream;
 mod snapshots;

@@ -173,12 +173,34 @@ async fn snapshots_by_size_come_again_and_again_and_not_for_what_is_kept_behind_
         replica.snapshot_now().await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // More is kept than a snapshot is made at. The log is looked at several times during these writes.
-    let snapshot = replica.status().snapshot;
-    for _ in 0..30 {
+    // More is kept than a snapshot is made at. The server's looks at the log are counted, however long they take.
+    let probe = &cluster.world.probe;
+    let first = cluster.halt(1, false).await.index;
+    for _ in 0..4 {
+        let looks = probe.seen().looks;
+        until("a look at the log", || probe.seen().looks > looks).await;
         cluster.halt(1, false).await;
-        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(replica.status().log_bytes_in_memory > 512 << 10);
-    assert_eq!(replica.status().snapshot, snapshot);
+    let begun = probe.seen().snapshot_begun.unwrap();
+    assert!((last..first).contains(&begun), "a snapshot up to {begun}, the small writes began at {first}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_and_reads_go_on_while_a_snapshot_is_written() {
+    let cluster = Cluster::formed(1, quick()).await;
+    let (replica, probe) = (cluster.replica(1), &cluster.world.probe);
+    probe.hold_snapshots(true);
+    replica.snapshot_now().await.unwrap();
+    until("a snapshot at the gate", || probe.seen().waiting == 1).await;
+    let begun = probe.seen().snapshot_begun.unwrap();
+    for halted in [true, false, true] {
+        let written = cluster.halt(1, halted).await.index;
+        let read = replica.read_linearizable(soon()).await.unwrap();
+        assert!(written > begun && read.index >= written);
+        assert_eq!(read.state.cluster().unwrap().is_halted, halted);
+    }
+    assert_eq!((probe.seen().waiting, replica.status().snapshot), (1, None));
+    probe.hold_snapshots(false);
+    until("the snapshot that was held", || replica.status().snapshot == Some(begun)).await;
 }

@@ -1,0 +1,142 @@
+//! The real files and the real engine behind ports that tell a test what servers do, and hold the writing of snapshots at a gate.
+
+use std::{
+    io::{self, Read, Write},
+    sync::{Arc, Condvar, Mutex},
+};
+
+use carrack_raft::{
+    Directory,
+    engine::{Engine, EngineError, Indexed, SledEngine, Slot},
+    ports::{Files, NewFile},
+};
+use futures::future::BoxFuture;
+
+/// What the servers of a test have done, all together.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Seen {
+    /// How often the log was measured: at a start, and each time before a server decides whether a snapshot by size is due.
+    pub(crate) looks: u64,
+    /// The last entry of the newest snapshot that was begun.
+    pub(crate) snapshot_begun: Option<u64>,
+    /// The writes of snapshots that wait at the gate.
+    pub(crate) waiting: usize,
+    is_held: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Probe {
+    seen: Mutex<Seen>,
+    opened: Condvar,
+}
+
+impl Probe {
+    pub(crate) fn seen(&self) -> Seen {
+        *self.seen.lock().unwrap()
+    }
+
+    /// Closes or opens the gate.
+    pub(crate) fn hold_snapshots(&self, is_held: bool) {
+        self.seen.lock().unwrap().is_held = is_held;
+        self.opened.notify_all();
+    }
+
+    /// Blocks the thread, as a slow disk does.
+    fn pass(&self) {
+        let mut seen = self.seen.lock().unwrap();
+        seen.waiting += 1;
+        self.opened.wait_while(seen, |seen| seen.is_held).unwrap().waiting -= 1;
+    }
+}
+
+/// An adapter with the probe that watches it.
+pub(crate) struct Probed<T>(pub(crate) T, pub(crate) Arc<Probe>);
+
+impl Files for Probed<Directory> {
+    fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.0.read(name)
+    }
+
+    fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.0.replace(name, bytes)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>> {
+        let Some((index, _term)) = name.strip_prefix("snapshot-").and_then(|rest| rest.split_once('-')) else {
+            return self.0.create(name);
+        };
+        {
+            let mut seen = self.1.seen.lock().unwrap();
+            seen.snapshot_begun = seen.snapshot_begun.max(Some(index.parse().unwrap()));
+        }
+        Ok(Box::new(Probed(self.0.create(name)?, self.1.clone())))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {
+        Files::open(&self.0, name)
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.0.list()
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name)
+    }
+}
+
+impl Write for Probed<Box<dyn NewFile>> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.pass();
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl NewFile for Probed<Box<dyn NewFile>> {
+    fn commit(self: Box<Self>) -> io::Result<()> {
+        self.0.commit()
+    }
+}
+
+impl Engine for Probed<SledEngine> {
+    fn append(&mut self, entries: &[Indexed]) -> Result<(), EngineError> {
+        self.0.append(entries)
+    }
+
+    fn truncate_after(&mut self, last: Option<u64>) -> Result<(), EngineError> {
+        self.0.truncate_after(last)
+    }
+
+    fn purge(&mut self, last: u64, record: &[u8]) -> Result<(), EngineError> {
+        self.0.purge(last, record)
+    }
+
+    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
+        self.0.recover(purged)
+    }
+
+    fn put(&mut self, slot: Slot, record: &[u8]) -> Result<(), EngineError> {
+        self.0.put(slot, record)
+    }
+
+    fn get(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
+        self.0.get(slot)
+    }
+
+    fn sync(&mut self) -> BoxFuture<'_, Result<(), EngineError>> {
+        self.0.sync()
+    }
+
+    fn size_on_disk(&self) -> Result<u64, EngineError> {
+        self.1.seen.lock().unwrap().looks += 1;
+        self.0.size_on_disk()
+    }
+
+    fn weakness(&self) -> Option<String> {
+        self.0.weakness()
+    }
+}
