@@ -154,4 +154,31 @@ mod tests {
         assert_eq!(transfers(&[sent]), "on its way from a to b: 1.5 of 80.0 MiB in 30 s, up to index 4711");
         assert_eq!(transfers(&[]), "");
     }
+
+    /// What is printed beside `Snapshot` for a server's answer with these transfers.
+    fn printed(all: &[serde_json::Value]) -> Option<String> {
+        let answer = serde_json::json!({
+            "Datacenter": "dc1", "TrustDomain": "example.org", "NodeId": 1, "NodeName": "a", "Role": "leader", "Term": 2,
+            "SnapshotTransfers": all,
+        });
+        let status: Status = serde_json::from_value(answer).unwrap();
+        let mut bytes = Vec::<u8>::new();
+        print(&status, &mut Output::new(Format::Table, &mut bytes)).unwrap();
+        let text = String::from_utf8(bytes).unwrap();
+        text.lines().find_map(|line| line.trim().strip_prefix("Snapshot ")).map(|rest| rest.trim().to_owned())
+    }
+
+    #[test]
+    fn the_transfers_in_a_servers_answer_are_one_line_that_is_absent_without_any() {
+        let sent = serde_json::json!({
+            "FromNode": "a", "ToNode": "b", "LastIndex": 9, "Bytes": 1_048_575, "BytesTotal": 1_048_576, "Seconds": 70,
+        });
+        let received = serde_json::json!({
+            "FromNode": "c", "ToNode": "a", "LastIndex": 7, "Bytes": 0, "BytesTotal": null, "Seconds": 0,
+        });
+        let expected = "on its way from a to b: 0.9 of 1.0 MiB in 70 s, up to index 9; \
+                        on its way from c to a: 0.0 MiB in 0 s, up to index 7";
+        assert_eq!(printed(&[sent, received]).as_deref(), Some(expected));
+        assert_eq!(printed(&[]), None);
+    }
 }
