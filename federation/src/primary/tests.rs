@@ -265,3 +265,11 @@ async fn a_table_that_changes_every_second_is_compared_too() {
     }
     assert_eq!(compared, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reading_that_began_in_another_history_begins_anew() {
+    let log = MemoryLog::begun();
+    let ahead = Cursor { revision: Revision(0), reading: Some(Revision(100)), after: Some(token(5, false).accessor.0) };
+    let first = heard(&mut tokens(&log, ahead)).await;
+    assert_eq!((first.change, first.to, first.is_all), (Change::Nothing, Cursor::default(), false));
+}

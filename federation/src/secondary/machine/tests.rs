@@ -343,3 +343,21 @@ async fn where_it_is_with_the_roots_is_told_at_once_when_others_wait_for_it_and_
     let without = stood(&machine.look(&state, later)).expect("its only server is away");
     assert_eq!((without.absent, without.roots[0].is_acknowledged), (1, true), "nobody is waited for");
 }
+
+/// A primary that came back from copies may have changed them below the cursor, and they have no digest.
+#[tokio::test(start_paused = true)]
+async fn a_new_stream_reads_a_small_table_whole_and_goes_on_in_a_large_one() {
+    for table in Table::ALL {
+        let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
+        machine.look(&state, now);
+        let actions = take(&mut machine, &state, now, Input::Heard(table, alive(1200)));
+        let [Action::Follow(_, command)] = actions.as_slice() else { panic!("{actions:?}") };
+        propose(&mut state, command.clone());
+        take(&mut machine, &state, now, Input::Followed(table, Ok(())));
+        take(&mut machine, &state, now, Input::Ended(table, "cut".into()));
+        let is_small = [Table::Ca, Table::Datacenters, Table::RevokedIssuers].contains(&table);
+        let from = if is_small { Cursor::default() } else { alive(1200).to };
+        let actions = machine.look(&state, now + PAUSE_MIN).actions;
+        assert!(actions.contains(&Action::Open(table, from)), "{table}: {actions:?}");
+    }
+}
