@@ -62,9 +62,10 @@ pub fn follow(
         let mut cursor = from;
         let mut state = confirmed(&*log).await?;
         let deadline = Instant::now() + CAUGHT_UP_WITHIN;
-        if !log.applied(cursor.revision.0, deadline).await {
+        let heard = cursor.revision.max(cursor.reading.unwrap_or_default());
+        if !log.applied(heard.0, deadline).await {
             // A majority has confirmed the state: it has forgotten what the follower heard, since all servers came back from copies.
-            let (heard, index) = (cursor.revision, state.index());
+            let index = state.index();
             tracing::warn!(%table, %heard, index, "a follower has heard of what is no more here, and reads the table anew");
             state = confirmed(&*log).await?;
             cursor = Cursor::default();

@@ -196,8 +196,6 @@ pub struct Machine {
     level: FeatureLevel,
     /// The last activation that this datacenter has followed.
     activation: u64,
-    /// Whether the primary's roots were read as a whole since then.
-    has_read_roots: bool,
     status: SecondaryStatus,
 }
 
@@ -270,7 +268,6 @@ impl Machine {
         if before == activation || before == 0 {
             return None;
         }
-        self.has_read_roots = false;
         let stream = self.streams.get_mut(&Table::Ca)?;
         stream.since.take().map(|_| Action::Close(Table::Ca))
     }
@@ -292,7 +289,8 @@ impl Machine {
         }
         if stream.retry.is_due(now) {
             stream.since = Some(now);
-            let is_anew = table == Table::Ca && !self.has_read_roots;
+            // Each of these is one message and has no digest. A primary that came back from copies may have changed it below the cursor.
+            let is_anew = matches!(table, Table::Ca | Table::Datacenters | Table::RevokedIssuers);
             let from = if is_anew { Cursor::default() } else { state.progress(table).cursor };
             verdict.actions.push(Action::Open(table, from));
             wake(verdict, now + SILENT_MAX);
@@ -367,8 +365,6 @@ impl Machine {
                 Action::Close(table)
             }
             Ok(()) => {
-                // The first thing that came on a stream from the beginning is the whole; one that was closed meanwhile began before.
-                self.has_read_roots |= table == Table::Ca && stream.since.is_some();
                 stream.retry = Retry::default();
                 status.trouble = None;
                 Action::Continue(table)
