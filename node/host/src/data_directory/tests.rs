@@ -79,6 +79,8 @@ fn a_server_whose_log_or_keys_are_gone_is_told_to_join_anew() {
         let text = directory.contents().unwrap_err().to_string();
         assert!(text.contains(&format!("server b (node id 3) but its {part} is gone")), "{text}");
         assert!(text.contains("new node id"), "{text}");
+        assert!(text.contains("keep this directory and start the servers that are off"), "{text}");
+        assert!(!text.contains("restore"), "{text}");
     }
 }
 
