@@ -161,6 +161,7 @@ impl Replica {
         if let Some(level) = loaded.as_ref().map(|(_, state)| state.feature_level()).filter(|level| *level > supports) {
             return Err(OpenError::TooOld { level, supports });
         }
+        let is_alone = ports.survivor.is_some();
         if let Some(answers) = ports.survivor {
             let applied = loaded.as_ref().map(|(meta, _)| &meta.last_membership);
             go_on_alone(node, &mut log, applied, answers).await?;
@@ -173,6 +174,9 @@ impl Replica {
         let (sending, purging) = (Arc::<Transfers>::default(), Arc::<AtomicU64>::default());
         let applied = (log.clone(), published.clone(), digests.clone());
         let starts = Starts::open((node, is_restored), (files, workers.clone()), &*ports.entropy, applied).await?;
+        if is_alone {
+            starts.forget_refusal().await?;
+        }
         let links = Links::new(identity, starts.clone(), ports.dialer, ports.directory.clone(), tuning.links());
         let links = Arc::new(links);
         let network = Network {

@@ -146,6 +146,17 @@ impl Starts {
         self.seen().content.refusal.clone()
     }
 
+    /// This server goes on alone: nobody is left who knows better.
+    pub(crate) async fn forget_refusal(&self) -> Result<(), StartsError> {
+        // First here: a change keeps a refusal that it finds.
+        if self.seen().content.refusal.take().is_some() {
+            tracing::warn!(
+                "this server goes on alone, so its refusal is void: its state is the datacenter's from now on"
+            );
+        }
+        self.change(|content| content.refusal = None).await
+    }
+
     /// Fails once this server takes no part.
     pub(crate) fn check_own(&self) -> Result<(), Unmet> {
         self.refusal().map_or(Ok(()), |refusal| Err(Unmet::CopyHere(refusal)))
