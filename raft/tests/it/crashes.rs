@@ -3,7 +3,13 @@
 use std::time::Duration;
 
 use carrack_authority::{command::Command, id::NodeId, outcome::Outcome};
-use carrack_raft::{HighWaterError, LogError, MembershipError, OpenError};
+use carrack_proto::stored::{self, Kind, Schema};
+use carrack_raft::{
+    HighWaterError, LogError, MembershipError, OpenError,
+    engine::{Engine, SledEngine, Slot},
+    error_chain::chain_of,
+    rejoin,
+};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, announce, quick, soon};
@@ -140,4 +146,50 @@ async fn leadership_can_be_handed_to_a_named_voter() {
     let mut leadership = cluster.replica(to).subscribe();
     let ready = leadership.wait_for(carrack_raft::Leadership::is_ready_leader);
     tokio::time::timeout(Duration::from_secs(20), ready).await.unwrap().unwrap();
+}
+
+/// A sound envelope in a schema that no build has yet.
+fn of_a_newer_build(kind: Kind) -> Vec<u8> {
+    let mut bytes = stored::encode(kind, Schema::FIRST, &0_u64).unwrap();
+    bytes[2..4].copy_from_slice(&u16::MAX.to_le_bytes());
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&bytes[..10]), &bytes[14..]);
+    bytes[10..14].copy_from_slice(&checksum.to_le_bytes());
+    bytes
+}
+
+/// What a server says that finds these bytes where it has stored something of this kind.
+async fn refusal_of(kind: Kind, bytes: Vec<u8>) -> String {
+    let mut cluster = Cluster::formed(1, quick()).await;
+    cluster.stop(1).await;
+    let directory = cluster.directory(1);
+    match kind {
+        Kind::HighWater => std::fs::write(directory.join("high-water"), bytes).unwrap(),
+        Kind::Starts => std::fs::write(directory.join("starts"), bytes).unwrap(),
+        _ => {
+            let mut engine = SledEngine::open(&directory.join("log")).unwrap();
+            let next = engine.recover(None).unwrap().last().unwrap().0 + 1;
+            match kind {
+                Kind::LogEntry => engine.append(&[(next, bytes)]).unwrap(),
+                _ => engine.put(Slot::Committed, &bytes).unwrap(),
+            }
+            engine.sync().await.unwrap();
+        }
+    }
+    chain_of(&cluster.try_start(1).await.unwrap_err())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_a_damaged_store_is_told_to_rejoin() {
+    for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Starts] {
+        let text = refusal_of(kind, b"no envelope".to_vec()).await;
+        assert_eq!(text.matches(&rejoin(NodeId(1))).count(), 1, "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_is_told_to_give_up_what_a_newer_build_wrote() {
+    for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Starts] {
+        let text = refusal_of(kind, of_a_newer_build(kind)).await;
+        assert!(text.contains("start a newer carrack") && !text.contains(&rejoin(NodeId(1))), "{text}");
+    }
 }
