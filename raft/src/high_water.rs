@@ -32,7 +32,10 @@ impl HighWaterFile {
     /// Reads the file, or `None` if there is none.
     pub(crate) fn read(files: &Arc<dyn Files>, node: NodeId) -> Result<Option<HighWater>, HighWaterError> {
         let Some(bytes) = files.read(NAME).map_err(HighWaterError::Read)? else { return Ok(None) };
-        stored::decode(Kind::HighWater, &bytes).map(Some).map_err(|source| HighWaterError::Damaged { node, source })
+        stored::decode(Kind::HighWater, &bytes).map(Some).map_err(|source| match source {
+            stored::DecodeError::UnknownSchema { .. } => HighWaterError::Newer(source),
+            _ => HighWaterError::Damaged { node, source },
+        })
     }
 
     /// The file with this content; writes nothing.
@@ -135,6 +138,9 @@ pub enum HighWaterError {
         /// What is wrong.
         source: stored::DecodeError,
     },
+    /// A newer build wrote it, and reads it.
+    #[error("the high-water file is of a newer build")]
+    Newer(#[source] stored::DecodeError),
     /// The log's end is lost.
     #[error("the log ends at entry {found}, but entry {expected} was durable: its end is lost: {}", rejoin(*node))]
     Behind {

@@ -34,6 +34,9 @@ pub enum StartsError {
         /// What is wrong.
         source: stored::DecodeError,
     },
+    /// A newer build wrote it, and reads it.
+    #[error("the file `{NAME}` is of a newer build")]
+    Newer(#[source] stored::DecodeError),
     /// It has no stored form.
     #[error("the file `{NAME}` cannot be encoded")]
     Encode(#[from] stored::EncodeError),
@@ -60,7 +63,10 @@ pub(super) fn next(last: Option<v1::Starts>, id: u64) -> v1::Starts {
 
 pub(super) fn read(files: &dyn Files, node: NodeId) -> Result<Option<v1::Starts>, StartsError> {
     let Some(bytes) = files.read(NAME).map_err(StartsError::Read)? else { return Ok(None) };
-    stored::decode(Kind::Starts, &bytes).map(Some).map_err(|source| StartsError::Damaged { node, source })
+    stored::decode(Kind::Starts, &bytes).map(Some).map_err(|source| match source {
+        stored::DecodeError::UnknownSchema { .. } => StartsError::Newer(source),
+        _ => StartsError::Damaged { node, source },
+    })
 }
 
 pub(super) fn write(files: &dyn Files, content: &v1::Starts) -> Result<(), StartsError> {
