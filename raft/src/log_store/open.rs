@@ -69,6 +69,21 @@ pub enum LogError {
     WorkerGone,
 }
 
+impl LogError {
+    /// Whether no later start can read the log either: a disk that fails may come back, and a newer build reads what it wrote. The
+    /// errors of the high-water file bring their own advice.
+    pub(crate) fn is_loss(&self) -> bool {
+        match self {
+            Self::Engine(error) => matches!(error, EngineError::Damaged { .. } | EngineError::Hole { .. }),
+            Self::Entry { source, .. } | Self::Record { source, .. } => {
+                !matches!(source, DecodeError::UnknownSchema { .. })
+            }
+            Self::Misplaced { .. } | Self::Membership { .. } => true,
+            Self::HighWater(_) | Self::Encode(_) | Self::Worker(_) | Self::WorkerGone => false,
+        }
+    }
+}
+
 type Opened = (Window, Box<dyn Engine>, HighWaterFile);
 
 pub(super) async fn open(owner: Owner, engine: OpenEngine, files: Arc<dyn Files>) -> Result<Opened, LogError> {

@@ -101,7 +101,7 @@ pub enum OpenError {
         /// The server.
         node: NodeId,
         /// What it has lost.
-        lost: Box<SnapshotError>,
+        lost: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The file of starts cannot be used.
     #[error(transparent)]
@@ -150,7 +150,11 @@ impl Replica {
         let (files, workers, fatal) = (ports.files, ports.workers, ports.fatal);
         let log_ports =
             LogPorts { engine: ports.engine, files: files.clone(), workers: workers.clone(), fatal: fatal.clone() };
-        let mut log = LogStore::open(Owner { node, store, may_create }, log_ports).await?;
+        let log = LogStore::open(Owner { node, store, may_create }, log_ports).await;
+        let mut log = log.map_err(|error| match error.is_loss() {
+            true => OpenError::Lost { node, lost: Box::new(error) },
+            false => OpenError::Log(error),
+        })?;
         let advise = |error: SnapshotError| match error.is_loss() {
             true => OpenError::Lost { node, lost: Box::new(error) },
             false => OpenError::Snapshot(error),
