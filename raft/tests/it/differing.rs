@@ -129,6 +129,11 @@ async fn two_servers_with_two_states_say_so_and_nobody_is_told_to_give_one_up() 
     start_with_another_state(&mut cluster, leader, 3 - leader).await;
     let replica = cluster.replica(leader);
     write_until(&replica, "the difference", || replica.differing().is_some()).await;
-    assert!(replica.differing().unwrap().contains("Keep every data directory"));
+    let text = replica.differing().unwrap();
+    for advice in
+        ["Keep every data directory", "Issuing goes on", "`carrack ca halt`", "Start the servers that are off"]
+    {
+        assert!(text.contains(advice), "{text}");
+    }
     assert_eq!([1, 2].map(|node| cluster.replica(node).refusal()), [None, None]);
 }
