@@ -250,13 +250,19 @@ impl Starts {
             format!("the states of the servers {} differ at entry {}", nodes.join(", "), differing.index)
         };
         let is_undecided = |differing: &&Differing| differing.odd.is_empty();
-        self.seen().differing = differing.as_ref().filter(is_undecided).map(|differing| {
+        let undecided = differing.as_ref().filter(is_undecided).map(|differing| {
             format!(
-                "{}, and no majority has the same. Keep every data directory and every server running, and compare {COMPARED} of each. Then \
+                "{}, and no majority has the same. Issuing goes on: `carrack ca halt` stops it. Start the servers that are off: they \
+                 may make a majority. Keep every data directory and every server running, and compare {COMPARED} of each. Then \
                  `carrack members remove` each server that is wrong, before any joins anew (docs/recovery.md)",
                 compared(differing)
             )
         });
+        // The text names another entry at each comparison: only the first one is logged.
+        let before = std::mem::replace(&mut self.seen().differing, undecided.clone());
+        if let (None, Some(text)) = (before, undecided) {
+            tracing::error!("{text}");
+        }
         let Some(differing) = differing else { return };
         for node in &differing.odd {
             let (compared, next) = (compared(&differing), compare_and_rejoin(*node));
