@@ -195,9 +195,23 @@ fn broken(text: String) -> Judged {
 
 #[cfg(test)]
 mod tests {
+    use std::{ops::Range, sync::Arc};
+
+    use carrack_authority::{key::KeyKind, root::RootPhase, state::StateRecord};
+    use carrack_host::keys::secret::KeyMaker;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, SanType};
 
     use super::*;
+    use crate::{
+        crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+        invariants::{
+            received::nests,
+            testing::{Trial, roots},
+        },
+        random::Seed,
+        workloads::{Leaf, LeafKey},
+        world::PRIMARY,
+    };
 
     fn root(name: &str, constraints: BasicConstraints, usages: &[KeyUsagePurpose]) -> Der {
         let mut params = CertificateParams::default();
@@ -229,5 +243,65 @@ mod tests {
             .unwrap_err();
         invariant.root(&root("three", BasicConstraints::Unconstrained, &SIGNS)).unwrap();
         invariant.root(&root("three", BasicConstraints::Unconstrained, &SIGNS)).unwrap_err();
+    }
+
+    const FORMER: u8 = 1;
+    const NEW: u8 = 2;
+    const ISSUER: u8 = 3;
+    const LEAF: u8 = 4;
+    const UNKNOWN: u8 = 5;
+
+    /// A certificate of which only the names, the key identifiers and the dates count.
+    fn dated(subject: u8, signer: u8, years: Range<i32>) -> Der {
+        let [own, above] = [subject, signer].map(|number| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, number.to_string());
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.key_usages = SIGNS.to_vec();
+            params.key_identifier_method = KeyIdMethod::PreSpecified(vec![number; 20]);
+            params.use_authority_key_identifier_extension = true;
+            params.not_before = rcgen::date_time_ymd(years.start, 1, 1);
+            params.not_after = rcgen::date_time_ymd(years.end, 1, 1);
+            params
+        });
+        let key = KeyPair::generate().unwrap();
+        Der::from(own.signed_by(&key, &rcgen::Issuer::from_params(&above, &key)).unwrap().der().as_ref())
+    }
+
+    /// What a received leaf with this chain breaks. The former root begins in 2025; the new one in 2020, by a clock that was behind.
+    fn broken_by(years: Range<i32>, chain: Vec<Der>) -> Vec<String> {
+        let both = [(FORMER, RootPhase::Retired, 2025), (NEW, RootPhase::Active, 2020)].map(|(number, phase, year)| {
+            let facts = read(&dated(number, number, year..2040)).unwrap();
+            let mut record = roots::root(facts.key_id.unwrap(), phase, u64::from(number), 1);
+            if let StateRecord::Root(_, root) = &mut record {
+                Arc::make_mut(root).made.not_before = facts.not_before;
+            }
+            record
+        });
+        let (trial, state) = (Trial::new(), roots::state(both, Vec::new()));
+        trial.shared.book().generations.note(PRIMARY, &state, &state);
+        let maker = SeededKeyMaker::new(Seed(1), &ProcessStart::new("test", 1), KeyRegistry::default());
+        let key = LeafKey(maker.signer(&maker.make(KeyKind::EcP256).unwrap()).unwrap());
+        let certificate = dated(LEAF, ISSUER, years);
+        let facts = read(&certificate).unwrap();
+        let (identity, holder, not_after) = (String::new(), String::new(), facts.not_after);
+        nests(&trial.shared, &facts, &Leaf { identity, holder, key, certificate, chain, not_after });
+        trial.broken()
+    }
+
+    #[test]
+    fn an_issuer_may_begin_before_a_bridge_only_if_that_begins_with_the_former_root() {
+        let under = |bridge: Der| broken_by(2027..2028, vec![dated(ISSUER, NEW, 2021..2030), bridge]);
+        assert_eq!(under(dated(NEW, FORMER, 2025..2040)), Vec::<String>::new());
+        assert_eq!(under(dated(NEW, FORMER, 2026..2040)), [NESTS], "it could have begun earlier");
+        assert_eq!(under(dated(NEW, FORMER, 2025..2029)), [NESTS], "it ends before the issuer");
+        assert_eq!(under(dated(NEW, UNKNOWN, 2025..2040)), [NESTS], "no root has signed it");
+    }
+
+    #[test]
+    fn a_leaf_may_not_begin_before_an_issuer_that_begins_with_its_root() {
+        let issuer = dated(ISSUER, NEW, 2020..2030);
+        assert_eq!(broken_by(2020..2028, vec![issuer.clone()]), Vec::<String>::new());
+        assert_eq!(broken_by(2019..2028, vec![issuer]), [NESTS]);
     }
 }

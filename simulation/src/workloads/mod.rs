@@ -26,6 +26,8 @@ use std::{sync::Arc, time::Duration};
 use rand::{RngExt, seq::IndexedRandom};
 use tokio::time::sleep;
 
+#[cfg(test)]
+pub(crate) use self::handshake::LeafKey;
 pub(crate) use self::{agent::beside_agent, book::Book, convergence::what_differs, large_records::ENVELOPE_BYTES};
 pub use self::{
     book::Leaf,
