@@ -125,7 +125,8 @@ fn a_replica_refuses_a_disk_that_is_damaged_or_has_forgotten() {
     let disk = used(1);
     let image = disk.copy();
     disk.once(DiskFault::FlipBit);
-    assert!(matches!(refusal(&disk), LogError::Engine(EngineError::Damaged { .. })));
+    let Some(OpenError::Lost { lost, .. }) = runtime().block_on(open(&disk, false)).err() else { panic!("no loss") };
+    assert!(matches!(lost.downcast_ref::<LogError>(), Some(LogError::Engine(EngineError::Damaged { .. }))));
     disk.restore(&image);
     disk.once(DiskFault::CutTail(image.log.entries.len() as u64 - 1));
     assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::Behind { .. })));
