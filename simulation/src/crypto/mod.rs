@@ -7,6 +7,7 @@ pub mod keys;
 pub mod outside;
 pub mod registry;
 pub mod sealer;
+pub mod sieve;
 
 mod age_file;
 mod curves;

@@ -150,6 +150,11 @@ impl KeyRegistry {
         .collect()
     }
 
+    /// Whether a secret may begin in `haystack`.
+    pub(super) fn has_anchor(&self, haystack: &[u8]) -> bool {
+        self.lock().index.has_anchor(haystack)
+    }
+
     /// The secrets in `haystack` that may not be with `host`: what no file of `host` may have.
     pub fn search_strangers(&self, haystack: &[u8], host: &str) -> Vec<Finding> {
         let mut found = self.search(haystack);

@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
 /// The shortest secret that is searched: shorter ones occur by chance, and their forms are shorter than the anchors.
 pub(super) const SECRET_BYTES_MIN: usize = 16;
 /// The bytes by which a form is found before it is compared whole.
-const ANCHOR_BYTES: usize = 8;
+pub(super) const ANCHOR_BYTES: usize = 8;
 /// One line break can lie in the first anchor, none in the second: lines of PEM have 64 characters.
 const TEXT_ANCHORS: [usize; 2] = [0, ANCHOR_BYTES];
 /// The bits of the filter before the index, as a power of two: 128 KiB stay in a cache, and a thousand secrets fill 2 %.
@@ -160,14 +160,23 @@ impl Index {
         found.into_values().take(FINDINGS_MAX).collect()
     }
 
+    /// Whether `haystack` has an anchor of some form, as every finding has.
+    pub(super) fn has_anchor(&self, haystack: &[u8]) -> bool {
+        let mut words = haystack.windows(ANCHOR_BYTES).filter_map(word_at);
+        words.any(|word| self.may_have(word) && self.anchors_of(word).next().is_some())
+    }
+
+    fn anchors_of(&self, word: u64) -> impl Iterator<Item = &Anchor> {
+        self.anchors.range((word, 0, Form::Raw, 0)..).take_while(move |anchor| anchor.0 == word)
+    }
+
     fn may_have(&self, word: u64) -> bool {
         let bit = filter_bit(word);
         self.filter[bit / 64] >> (bit % 64) & 1 == 1
     }
 
     fn compare(&self, word: u64, haystack: &[u8], offset: usize) -> impl Iterator<Item = Hit> {
-        let candidates = self.anchors.range((word, 0, Form::Raw, 0)..).take_while(move |anchor| anchor.0 == word);
-        candidates.filter_map(move |&(_, secret, form, at)| {
+        self.anchors_of(word).filter_map(move |&(_, secret, form, at)| {
             let written = form.of(&self.secrets[secret])?;
             let rest = &haystack[offset..];
             let is_same = if form == Form::Raw { rest.starts_with(&written) } else { is_wrapped(rest, &written[at..]) };

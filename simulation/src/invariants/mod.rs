@@ -95,7 +95,7 @@ pub trait Invariant {
     fn applied(&mut self, _scene: &Scene<'_>, _applied: &Applied) {}
     /// A server took a state from a snapshot.
     fn installed(&mut self, _scene: &Scene<'_>, _installed: &Installed) {}
-    /// A server said something to another one inside of TLS.
+    /// A server said something to another one inside of TLS that may hold a key.
     fn said(&mut self, _scene: &Scene<'_>, _said: &Said) {}
     /// A client did or learnt something.
     fn told(&mut self, _scene: &Scene<'_>, _told: &Told) {}

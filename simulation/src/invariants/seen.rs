@@ -220,7 +220,7 @@ impl Told {
     }
 }
 
-/// What a server says to another one inside of TLS.
+/// What a server says to another one inside of TLS, where a key may be in it.
 #[derive(Clone, Debug)]
 pub struct Said {
     /// The server's host.

@@ -5,7 +5,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use bytes::Bytes;
 use carrack_assembly::{Server as Node, Start};
 use carrack_authority::{
     id::{FeatureLevel, NodeId},
@@ -44,6 +43,7 @@ use crate::{
         outside::OutsideProvider,
         registry::KeyRegistry,
         sealer::SeededSealer,
+        sieve::Sieve,
     },
     disk::Disk,
     invariants::{
@@ -118,9 +118,6 @@ type Work = Box<dyn FnOnce(Arc<Context>) -> BoxFuture<'static, ()> + Send>;
 
 /// How an operation that a fault hits says so.
 const DISK_FAILS: [&str; 2] = ["the disk fails to", "no room for"];
-
-/// The longest secret in its longest form, as a list of decimal numbers.
-const SPLIT_BYTES_MAX: usize = 1024;
 
 /// How a server ends its last words that is too old for what it was given.
 const NEEDS_NEWER: &str = "start a newer one";
@@ -459,7 +456,7 @@ impl Server {
                 SeededKeyMaker::new(shared.seed, &start, keys.clone()),
                 self.signing.clone(),
             )),
-            sealer: Arc::new(SeededSealer::new(shared.seed, &start, keys)),
+            sealer: Arc::new(SeededSealer::new(shared.seed, &start, keys.clone())),
             executor: Arc::new(Inline),
             providers: vec![outside],
             network: Arc::new(SimulatedNetwork),
@@ -469,7 +466,7 @@ impl Server {
             workers: Arc::new(TaskWorkers),
             fatal,
             observer: Some(Arc::new(Observer::new(self.host.as_str(), shared.clone()))),
-            taps: Some(taps(&self.host, shared)),
+            taps: Some(taps(&self.host, shared, keys)),
         }
     }
 
@@ -492,17 +489,15 @@ impl Server {
     }
 }
 
-/// Shows what the server says to others to the invariants.
-fn taps(host: &str, shared: &Arc<Shared>) -> Taps {
+/// Shows the invariants what the server says to others, where a key may be in it.
+fn taps(host: &str, shared: &Arc<Shared>, keys: KeyRegistry) -> Taps {
     let (host, shared): (Arc<str>, _) = (host.into(), shared.clone());
     Arc::new(move |port| {
-        let (host, shared, mut said) = (host.clone(), shared.clone(), Vec::new());
-        Box::new(move |bytes| {
-            said.extend_from_slice(bytes);
-            let bytes = Bytes::copy_from_slice(&said);
-            shared.saw(Seen::Said(Said { host: host.clone(), port, bytes }));
-            // What is split between two writes is whole with the end of the first.
-            said.drain(..said.len().saturating_sub(SPLIT_BYTES_MAX));
+        let (host, shared, mut sieve) = (host.clone(), shared.clone(), Sieve::new(keys.clone()));
+        Box::new(move |written| {
+            if let Some(bytes) = sieve.take(written) {
+                shared.saw(Seen::Said(Said { host: host.clone(), port, bytes }));
+            }
         })
     })
 }

@@ -1,0 +1,51 @@
+//! Picks from a stream of writes the bytes in which a secret may stand, also one that is split between writes.
+
+use bytes::Bytes;
+
+use super::{registry::KeyRegistry, search::ANCHOR_BYTES};
+
+/// The longest secret in its longest form, as a list of decimal numbers.
+const SPLIT_BYTES_MAX: usize = 1024;
+
+/// The sieve of one connection.
+pub struct Sieve {
+    keys: KeyRegistry,
+    kept: Vec<u8>,
+}
+
+impl Sieve {
+    /// A sieve for the secrets of a registry.
+    pub fn new(keys: KeyRegistry) -> Self {
+        Self { keys, kept: Vec::new() }
+    }
+
+    /// Takes the next write; answers it, after the end of those before, if it is worth a search.
+    pub fn take(&mut self, written: &[u8]) -> Option<Bytes> {
+        self.kept.extend_from_slice(written);
+        let suspect = self.keys.has_anchor(&self.kept).then(|| Bytes::copy_from_slice(&self.kept));
+        let keep = if suspect.is_some() { SPLIT_BYTES_MAX } else { ANCHOR_BYTES - 1 };
+        self.kept.drain(..self.kept.len().saturating_sub(keep));
+        suspect
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::crypto::registry::{Home, Secret};
+
+    #[test]
+    fn a_secret_is_found_however_writes_split_it() {
+        let (keys, secret) = (KeyRegistry::default(), b"the private key of server number 1");
+        keys.note(&Home::Pool, "a key", [Secret::new("scalar", secret)]);
+        for form in [secret.to_vec(), format!("{secret:?}").into_bytes()] {
+            let stream = [b"what comes before ", &form[..], b" and behind"].concat();
+            for size in 1..=stream.len() {
+                let mut sieve = Sieve::new(keys.clone());
+                assert_eq!(sieve.take(b"nothing secret"), None);
+                let mut suspects = stream.chunks(size).filter_map(|written| sieve.take(written));
+                assert!(suspects.any(|bytes| keys.search(&bytes).len() == 1), "writes of {size} bytes");
+            }
+        }
+    }
+}
