@@ -1,6 +1,11 @@
 //! Bugs on purpose, one at a time: the simulator arms each and must find it. Bounds, too, which it makes so small that its short
-//! worlds reach them. Without the feature `planted` nothing of either is compiled, and with it nothing but the simulator's own command
-//! can arm one.
+//! worlds reach them, and verifiers that check a signature once for all its hosts. Without the feature `planted` none of this is compiled,
+//! and with it nothing but the simulator's own command can arm it.
+
+use rustls_pki_types::SignatureVerificationAlgorithm;
+
+/// What verifies signatures, one for each algorithm.
+pub type Verifiers = &'static [&'static dyn SignatureVerificationAlgorithm];
 
 macro_rules! bugs {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal,)+) => {
@@ -204,19 +209,39 @@ pub const fn is(_bug: Bug) -> bool {
     false
 }
 
+/// The verifiers of this process. `usual`: those outside of the simulator.
+#[cfg(not(feature = "planted"))]
+pub const fn verifiers(usual: Verifiers) -> Verifiers {
+    usual
+}
+
 #[cfg(feature = "planted")]
-pub use armed::{arm, bound, is, lower};
+pub use armed::{arm, bound, is, lower, verifiers, verify_by};
 
 #[cfg(feature = "planted")]
 mod armed {
-    use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+    use std::sync::{
+        OnceLock,
+        atomic::{AtomicU8, AtomicUsize, Ordering},
+    };
 
-    use super::{Bound, Bug};
+    use super::{Bound, Bug, Verifiers};
 
     const NONE: u8 = u8::MAX;
     static ARMED: AtomicU8 = AtomicU8::new(NONE);
     /// By bound; zero: the usual.
     static LOWERED: [AtomicUsize; 5] = [const { AtomicUsize::new(0) }; 5];
+    static VERIFIERS: OnceLock<Verifiers> = OnceLock::new();
+
+    /// The verifiers of this process.
+    pub fn verifiers(usual: Verifiers) -> Verifiers {
+        VERIFIERS.get().copied().unwrap_or(usual)
+    }
+
+    /// Sets the verifiers of every part of this process; the first call counts.
+    pub fn verify_by(verifiers: impl FnOnce() -> Verifiers) {
+        VERIFIERS.get_or_init(verifiers);
+    }
 
     /// Whether this bug is there.
     pub fn is(bug: Bug) -> bool {

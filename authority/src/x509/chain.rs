@@ -19,6 +19,7 @@ use super::{
 use crate::{
     id::KeyId,
     key::{Der, PublicKey},
+    planted,
     spiffe::{SpiffeError, SpiffeId, TrustDomain},
     time::Timestamp,
 };
@@ -157,8 +158,8 @@ pub fn verify_path(
         Usage::Client => KeyUsage::client_auth(),
         Usage::Server => KeyUsage::server_auth(),
     };
-    let verified =
-        end_entity.verify_for_usage(signature::ALL, &anchors, &intermediates, time, purpose, None, Some(&check));
+    let algorithms = planted::verifiers(signature::ALL);
+    let verified = end_entity.verify_for_usage(algorithms, &anchors, &intermediates, time, purpose, None, Some(&check));
     match verified {
         Ok(_) => Ok(facts),
         // A path was found, but ours is the reason against it.

@@ -7,7 +7,10 @@ use super::{
     der::{Reader, tag},
     public_key::algorithm_text,
 };
-use crate::key::{KeyKind, PublicKey};
+use crate::{
+    key::{KeyKind, PublicKey},
+    planted,
+};
 
 /// Why a signature is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +43,7 @@ pub enum SignatureError {
 const RSA_PSS: &[u8] = &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 10];
 
 /// Every algorithm by which certificates here may be signed.
-pub(crate) static ALL: &[&dyn SignatureVerificationAlgorithm] = &[
+pub static ALL: &[&dyn SignatureVerificationAlgorithm] = &[
     algorithms::ECDSA_P256_SHA256,
     algorithms::ECDSA_P256_SHA384,
     algorithms::ECDSA_P256_SHA512,
@@ -77,7 +80,7 @@ pub(crate) fn verify(
     message: &[u8],
     signature: &[u8],
 ) -> Result<(), SignatureError> {
-    let suited = ALL.iter().filter(|candidate| suits(**candidate, key.kind));
+    let suited = planted::verifiers(ALL).iter().filter(|candidate| suits(**candidate, key.kind));
     let found = suited.into_iter().find(|candidate| candidate.signature_alg_id().as_ref() == algorithm);
     let Some(verifier) = found else {
         if algorithm.starts_with(RSA_PSS) && matches!(key.kind, KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096)

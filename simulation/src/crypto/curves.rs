@@ -3,15 +3,21 @@
 
 use std::fmt;
 
-use aws_lc_rs::agreement;
+use aws_lc_rs::{
+    agreement,
+    encoding::{AsBigEndian as _, AsDer as _, EcPrivateKeyBin, Pkcs8V1Der},
+};
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
 use carrack_host::keys::secret::{KeyError, SecretKey};
-use p256::{
-    elliptic_curve::{Curve as _, PrimeField as _, bigint::ArrayEncoding as _, ops::Reduce},
-    pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _},
+use p256::elliptic_curve::{
+    Curve as _, PrimeField as _,
+    bigint::ArrayEncoding as _,
+    ops::{Invert as _, Reduce},
 };
 use sha2::{Digest as _, Sha256, Sha384};
 use zeroize::Zeroizing;
+
+use super::verifiers::note_made;
 
 /// The bytes of the largest scalar here, that of P-384.
 pub(super) const SCALAR_BYTES_MAX: usize = 48;
@@ -23,13 +29,13 @@ pub(super) const fn scalar_bytes(kind: KeyKind) -> usize {
 
 /// The key with a scalar of the curve's length. `None` if the scalar is zero or not below the curve's order.
 pub(super) fn key_of_scalar(kind: KeyKind, scalar: &[u8]) -> Option<SecretKey> {
-    let pkcs8 = if kind == KeyKind::EcP384 {
-        p384::SecretKey::from_slice(scalar).ok()?.to_pkcs8_der()
-    } else {
-        p256::SecretKey::from_slice(scalar).ok()?.to_pkcs8_der()
-    };
-    let pkcs8 = pkcs8.expect("a key of a named curve has a PKCS#8 form");
-    Some(SecretKey::from_checked_pkcs8(kind, Zeroizing::new(pkcs8.as_bytes().to_vec())))
+    let key = agreement::PrivateKey::from_private_key(curve_of(kind), scalar).ok()?;
+    let pkcs8: Pkcs8V1Der<'_> = key.as_der().expect("a key of a named curve has a PKCS#8 form");
+    Some(SecretKey::from_checked_pkcs8(kind, Zeroizing::new(pkcs8.as_ref().to_vec())))
+}
+
+fn curve_of(kind: KeyKind) -> &'static agreement::Algorithm {
+    if kind == KeyKind::EcP384 { &agreement::ECDH_P384 } else { &agreement::ECDH_P256 }
 }
 
 /// Signs with ECDSA on P-256 with SHA-256 or on P-384 with SHA-384, in DER.
@@ -56,7 +62,7 @@ macro_rules! deterministic_ecdsa {
             let abscissa = $curve::FieldBytes::from_slice(&point.as_ref()[1..=nonce.len()]);
             let r = <$curve::Scalar as Reduce<_>>::reduce_bytes(abscissa);
             let nonce = Option::<$curve::Scalar>::from($curve::Scalar::from_repr(nonce))?;
-            let s = Option::<$curve::Scalar>::from(nonce.invert())? * (digest + r * secret);
+            let s = Option::<$curve::Scalar>::from(nonce.invert_vartime())? * (digest + r * secret);
             Some($curve::ecdsa::Signature::from_scalars(r, s).ok()?.to_der().as_bytes().to_vec())
         }
     };
@@ -69,11 +75,14 @@ impl CurveSigner {
     /// The signer of a key of kind P-256 or P-384, whose public key the caller knows.
     pub(super) fn new(key: &SecretKey, public_key: PublicKey) -> Result<Self, KeyError> {
         let kind = key.kind();
+        let read = agreement::PrivateKey::from_private_key_der(curve_of(kind), key.expose_pkcs8()).ok();
+        let scalar: EcPrivateKeyBin<'_> =
+            read.and_then(|read| read.as_be_bytes().ok()).ok_or(KeyError::Damaged { kind })?;
         let damaged = |_| KeyError::Damaged { kind };
         let key = if kind == KeyKind::EcP384 {
-            CurveKey::P384(p384::SecretKey::from_pkcs8_der(key.expose_pkcs8()).map_err(damaged)?)
+            CurveKey::P384(p384::SecretKey::from_slice(scalar.as_ref()).map_err(damaged)?)
         } else {
-            CurveKey::P256(p256::SecretKey::from_pkcs8_der(key.expose_pkcs8()).map_err(damaged)?)
+            CurveKey::P256(p256::SecretKey::from_slice(scalar.as_ref()).map_err(damaged)?)
         };
         Ok(Self { key, public_key })
     }
@@ -89,7 +98,7 @@ impl Signer for CurveSigner {
             CurveKey::P256(key) => sign_p256(key, message),
             CurveKey::P384(key) => sign_p384(key, message),
         };
-        signed.ok_or_else(|| SignerError {
+        signed.inspect(|signature| note_made(&self.public_key, message, signature)).ok_or_else(|| SignerError {
             kind: self.public_key.kind,
             id: self.public_key.id,
             reason: "this message has no signature with this key".into(),

@@ -8,6 +8,7 @@ pub mod outside;
 pub mod registry;
 pub mod sealer;
 pub mod sieve;
+pub mod verifiers;
 
 mod age_file;
 mod curves;

@@ -1,19 +1,10 @@
 //! A second validator of paths, written from RFC 5280 section 6.1 on another parser than the product's: names chain, signatures and
 //! dates hold, every certificate above the leaf is a CA that may sign, path lengths leave room, those of the anchor too.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
-
 use aws_lc_rs::signature;
-use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The digests of good signatures: whether one is good never changes, and the same issuers stand in every chain.
-static GOOD: Mutex<BTreeSet<[u8; 32]>> = Mutex::new(BTreeSet::new());
-/// When there are so many, all are forgotten.
-const GOOD_MAX: usize = 10_000;
+use crate::crypto::verifiers::once;
 
 /// Why there is no path, or none that holds.
 pub(super) type Refusal = String;
@@ -114,24 +105,9 @@ fn check_signature(certificate: &X509Certificate<'_>, signer: &X509Certificate<'
         };
     let oid = certificate.signature_algorithm.algorithm.as_bytes();
     let (message, signed) = (certificate.tbs_certificate.as_ref(), &*certificate.signature_value.data);
-    let mut digest = Sha256::new();
-    for part in [oid, &key.subject_public_key.data, message, signed] {
-        digest.update(part.len().to_le_bytes());
-        digest.update(part);
-    }
-    let digest = digest.finalize().into();
-    let mut good = GOOD.lock().unwrap_or_else(PoisonError::into_inner);
-    if good.contains(&digest) {
-        return Ok(());
-    }
-    signature::UnparsedPublicKey::new(algorithm, &key.subject_public_key.data)
-        .verify(message, signed)
-        .map_err(|_| format!("{} was not signed by {}", certificate.subject(), signer.subject()))?;
-    if good.len() >= GOOD_MAX {
-        good.clear();
-    }
-    good.insert(digest);
-    Ok(())
+    let key = &*key.subject_public_key.data;
+    once(&[oid, key, message, signed], || signature::UnparsedPublicKey::new(algorithm, key).verify(message, signed))
+        .map_err(|_| format!("{} was not signed by {}", certificate.subject(), signer.subject()))
 }
 
 #[cfg(test)]

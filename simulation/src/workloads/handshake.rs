@@ -1,10 +1,7 @@
 //! One TLS 1.3 handshake between two workloads, in memory: each shows what it was served, and verifies the other with the bundle
 //! that it has and with the rules of X509-SVID section 5. Real TLS, so that a leaf that no peer accepts cannot hide.
 
-use std::{
-    fmt,
-    sync::{Arc, LazyLock},
-};
+use std::{fmt, sync::Arc};
 
 use carrack_authority::{
     key::{Der, KeyKind, Signer},
@@ -20,12 +17,14 @@ use rustls::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature},
+    crypto::verify_tls13_signature,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
+
+use crate::crypto::verifiers::provider;
 
 /// The most flights that a handshake takes: TLS 1.3 needs three, a retry of the key share two more.
 const FLIGHTS_MAX: usize = 8;
@@ -126,15 +125,6 @@ fn shown(end: &End<'_>) -> Arc<SingleCertAndKey> {
 pub(super) fn certified<'a>(chain: impl IntoIterator<Item = &'a Der>, key: &LeafKey) -> SingleCertAndKey {
     let chain = chain.into_iter().map(|der| CertificateDer::from(der.as_bytes().to_vec())).collect();
     SingleCertAndKey::from(CertifiedKey::new(chain, Arc::new(key.clone())))
-}
-
-/// One key exchange is enough: what is tried here are certificates.
-fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-        let kx_groups = vec![aws_lc_rs::kx_group::X25519];
-        Arc::new(CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() })
-    });
-    PROVIDER.clone()
 }
 
 impl rustls::sign::SigningKey for LeafKey {

@@ -32,7 +32,7 @@ use self::{
     shared::{Order, Shared, Stage},
 };
 use crate::{
-    crypto::{outside::OutsideProvider, registry::KeyRegistry},
+    crypto::{outside::OutsideProvider, registry::KeyRegistry, verifiers},
     disk::Disk,
     faults::Injector,
     invariants::Invariants,
@@ -74,6 +74,7 @@ impl World {
     pub fn build(scenario: Scenario, keep: Keep) -> Self {
         let seed = Seed(scenario.seed);
         carrack_raft::runtime::seed(scenario.seed);
+        verifiers::install();
         planted::lower(planted::Bound::FollowedRecords, scenario.federation.followed_records);
         planted::lower(planted::Bound::RememberedChanges, scenario.federation.remembered_changes);
         planted::lower(planted::Bound::SecondsOfDoubt, SECONDS_OF_DOUBT);

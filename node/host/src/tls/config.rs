@@ -39,9 +39,11 @@ impl Alpn {
     }
 }
 
-/// The crypto provider: aws-lc, with the post-quantum hybrid preferred for the key exchange.
+/// The crypto provider: aws-lc, with the post-quantum hybrid preferred for the key exchange. The simulator installs its own for the process.
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()))
+    });
     PROVIDER.clone()
 }
 

@@ -6,15 +6,16 @@ use carrack_host::tls::clock::TlsClock;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::aws_lc_rs,
     pki_types::{CertificateDer, ServerName, UnixTime},
     sign::SingleCertAndKey,
     version::TLS13,
 };
 
+use crate::crypto::verifiers::provider;
+
 /// A client for gRPC that shows this certificate, or none.
 pub(super) fn client(shown: Option<SingleCertAndKey>, clock: TlsClock) -> Arc<ClientConfig> {
-    let config = ClientConfig::builder_with_details(Arc::new(aws_lc_rs::default_provider()), Arc::new(clock))
+    let config = ClientConfig::builder_with_details(provider(), Arc::new(clock))
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
         .dangerous()
@@ -62,6 +63,6 @@ impl ServerCertVerifier for Blind {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
