@@ -37,8 +37,15 @@ pub trait Log: Send + Sync {
     fn absent(&self) -> BTreeSet<NodeId>;
 
     /// A digest of all that a datacenter which reads this level has of a table of the primary, when it has followed that to its end: the
-    /// same there and in the primary. `None`: the table has none. Made beside the async tasks.
-    fn digest(&self, state: State, table: Table, reads: FeatureLevel) -> BoxFuture<'_, Option<Digest>>;
+    /// same there and in the primary. `None`: the table has none. It covers the records that end after `ending_after`, or else those that
+    /// never end. Made beside the async tasks.
+    fn digest(
+        &self,
+        state: State,
+        table: Table,
+        reads: FeatureLevel,
+        ending_after: Option<Timestamp>,
+    ) -> BoxFuture<'_, Option<Digest>>;
 
     /// Proposes a command, and waits for its outcome and until this server has applied it.
     fn propose(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Outcome, LogError>>;
@@ -61,7 +68,16 @@ pub struct Heard {
     /// The revision of the primary's log when it was sent.
     pub primary_revision: Revision,
     /// Now and then, when nothing is new: what [`Log::digest`] must be there.
-    pub digest: Option<Digest>,
+    pub digests: Digests,
+}
+
+/// What a follower compares its table with.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Digests {
+    /// Of the records that never end.
+    pub lasting: Option<Digest>,
+    /// Of the records that end after this time. Each datacenter drops earlier ones by its own clock.
+    pub ending: Option<(Timestamp, Digest)>,
 }
 
 /// A request for an issuer, as a secondary sends it.

@@ -15,7 +15,7 @@ use carrack_authority::{
 use futures::Stream;
 use tokio::time::{Instant, sleep};
 
-use crate::ports::{Heard, IssuerAsked, IssuerSigner, IssuerToSign, Log, LogError};
+use crate::ports::{Digests, Heard, IssuerAsked, IssuerSigner, IssuerToSign, Log, LogError};
 
 /// How often a stream on which nothing changes says that it is alive, and that what it has said is still the committed state.
 pub const ALIVE_EVERY: Duration = Duration::from_secs(5);
@@ -27,6 +27,8 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
 /// How often a follower is told what it must have.
 const COMPARED_EVERY: Duration = Duration::from_secs(60);
+/// A record is compared until so long before its end: a follower's clock may be ahead by that much.
+const COMPARED_UNTIL_END: Duration = Duration::from_secs(300);
 /// How long the record of an issuer may take.
 const RECORDED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -70,7 +72,8 @@ pub fn follow(
             state = confirmed(&*log).await?;
             cursor = Cursor::default();
             let primary_revision = Revision(state.index());
-            yield Heard { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digest: None };
+            let digests = Digests::default();
+            yield Heard { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digests };
         }
         // The first word is due at once: the follower learns that it is heard.
         let mut due = Instant::now();
@@ -80,12 +83,14 @@ pub fn follow(
             if let Some(Next { change, to, is_all }) = next(&state, table, &cursor) {
                 cursor = to;
                 due = Instant::now() + ALIVE_EVERY;
-                yield Heard { change: change.readable_at(reads), to, is_all, primary_revision, digest: None };
+                let change = change.readable_at(reads);
+                yield Heard { change, to, is_all, primary_revision, digests: Digests::default() };
                 // A table that changes all the time never has a sign of life to go with. The change itself waits for no digest.
                 if compared_at.unwrap_or(began).elapsed() >= COMPARED_EVERY && next(&state, table, &cursor).is_none() {
                     compared_at = Some(Instant::now());
-                    if let digest @ Some(_) = log.digest(state.clone(), table, reads).await {
-                        yield Heard { change: Change::Nothing, to, is_all: true, primary_revision, digest };
+                    let digests = digests_of(&*log, &state, table, reads).await;
+                    if digests != Digests::default() {
+                        yield Heard { change: Change::Nothing, to, is_all: true, primary_revision, digests };
                     }
                 }
                 if table == Table::Datacenters {
@@ -105,15 +110,22 @@ pub fn follow(
             if next(&state, table, &cursor).is_none() {
                 due = Instant::now() + ALIVE_EVERY;
                 let primary_revision = Revision(state.index());
-                let is_compared = compared_at.is_none_or(|at| at.elapsed() >= COMPARED_EVERY);
-                let digest = if is_compared { log.digest(state.clone(), table, reads).await } else { None };
-                if is_compared {
+                let mut digests = Digests::default();
+                if compared_at.is_none_or(|at| at.elapsed() >= COMPARED_EVERY) {
+                    digests = digests_of(&*log, &state, table, reads).await;
                     compared_at = Some(Instant::now());
                 }
-                yield Heard { change: Change::Nothing, to: cursor, is_all: true, primary_revision, digest };
+                yield Heard { change: Change::Nothing, to: cursor, is_all: true, primary_revision, digests };
             }
         }
     }
+}
+
+async fn digests_of(log: &dyn Log, state: &State, table: Table, reads: FeatureLevel) -> Digests {
+    let after = log.log_time().max(state.now()).plus(COMPARED_UNTIL_END);
+    let lasting = log.digest(state.clone(), table, reads, None).await;
+    let ending = log.digest(state.clone(), table, reads, Some(after)).await;
+    Digests { lasting, ending: ending.map(|digest| (after, digest)) }
 }
 
 async fn confirmed(log: &dyn Log) -> Result<State, PrimaryError> {

@@ -124,7 +124,13 @@ impl Log for MemoryLog {
     }
 
     /// How many tokens there are.
-    fn digest(&self, state: State, _table: Table, _reads: FeatureLevel) -> BoxFuture<'_, Option<Digest>> {
+    fn digest(
+        &self,
+        state: State,
+        _table: Table,
+        _reads: FeatureLevel,
+        _ending_after: Option<Timestamp>,
+    ) -> BoxFuture<'_, Option<Digest>> {
         async move { Some(Digest([u8::try_from(state.acl().tokens().count()).unwrap(); 32])) }.boxed()
     }
 
@@ -241,7 +247,7 @@ async fn a_follower_is_told_each_minute_what_it_must_have() {
     heard(&mut stream).await;
     let mut digests = Vec::new();
     for _ in 0..20 {
-        digests.push(heard(&mut stream).await.digest);
+        digests.push(heard(&mut stream).await.digests.lasting);
     }
     assert_eq!(digests[0], Some(Digest([1; 32])));
     let told = digests.iter().flatten().count();
@@ -257,7 +263,7 @@ async fn a_table_that_changes_every_second_is_compared_too() {
     for number in 2..150 {
         tokio::time::advance(Duration::from_secs(1)).await;
         log.apply(put(u128::from(number), false));
-        if let Some(digest) = heard(&mut stream).await.digest {
+        if let Some(digest) = heard(&mut stream).await.digests.lasting {
             assert_eq!(digest, Digest([number - 1; 32]), "it is of what was told before it");
             assert!(matches!(heard(&mut stream).await.change, Change::Tokens { .. }));
             compared += 1;

@@ -9,7 +9,7 @@ use std::{
 use carrack_authority::{
     Command, State, WatchKey,
     federation::{Cursor, Datacenter, Table},
-    id::{Digest, FeatureLevel, NodeId, Revision},
+    id::{FeatureLevel, NodeId, Revision},
     plan::renew::LOOK_AGAIN,
     root::Ca,
 };
@@ -24,7 +24,7 @@ use super::{
     machine::{Action, Input, Machine, Verdict},
     status::SecondaryStatus,
 };
-use crate::ports::{Following, FromPrimary, IssuerAsked, Log, WanError};
+use crate::ports::{Digests, Following, FromPrimary, IssuerAsked, Log, WanError};
 
 /// How long a command may take to commit.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
@@ -257,14 +257,15 @@ impl Reader {
         self.server.get_or_init(|| server);
         while let Some(heard) = heard.next().await {
             let heard = heard?;
-            let (digest, to) = (heard.digest, heard.to);
+            let (mut digests, to) = (heard.digests, heard.to);
+            // A stream from the beginning has missed nothing. What still differs are revocations that a restored primary has lost: they
+            // stay here, however often the table is read.
+            digests.ending.take_if(|_| from == Cursor::default());
             self.send(Input::Heard(self.table, heard)).await;
             if self.proceeds.recv().await.is_none() {
                 return Ok(());
             }
-            if let Some(digest) = digest
-                && self.differs(digest, to, reads).await
-            {
+            if digests != Digests::default() && self.differs(digests, to, reads).await {
                 // It is closed, and opened again from the beginning.
                 self.send(Input::Differs(self.table, to)).await;
                 self.proceeds.recv().await;
@@ -274,12 +275,20 @@ impl Reader {
     }
 
     /// Whether this datacenter has something else than the primary, which has told all of it.
-    async fn differs(&self, digest: Digest, to: Cursor, reads: FeatureLevel) -> bool {
+    async fn differs(&self, digests: Digests, to: Cursor, reads: FeatureLevel) -> bool {
         let state = self.log.state();
         if state.progress(self.table).cursor != to {
             return false;
         }
-        self.log.digest(state, self.table, reads).await.is_some_and(|own| own != digest)
+        let lasting = digests.lasting.map(|digest| (None, digest));
+        let ending =
+            digests.ending.filter(|(after, _)| state.now() < *after).map(|(after, digest)| (Some(after), digest));
+        for (ending_after, digest) in lasting.into_iter().chain(ending) {
+            if self.log.digest(state.clone(), self.table, reads, ending_after).await.is_some_and(|own| own != digest) {
+                return true;
+            }
+        }
+        false
     }
 
     async fn send(&self, input: Input) {

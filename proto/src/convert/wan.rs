@@ -25,7 +25,7 @@ use carrack_authority::{
 use uuid::Uuid;
 
 pub(super) use self::acl::{rule_from_wire, rule_to_wire};
-pub use self::digest::followed_digest;
+pub use self::digest::{ending_digest, followed_digest};
 use self::{
     acl::{policy_from_wire, policy_to_wire, role_from_wire, role_to_wire, token_from_wire, token_to_wire},
     intentions::{intention_from_wire, intention_to_wire},
@@ -157,7 +157,7 @@ pub fn heard_to_wire(change: &Change, to: &Cursor, is_all: bool, primary_revisio
         }
     };
     let (to, primary_revision) = (Some(cursor_to_wire(to)), primary_revision.0);
-    wan::FollowResponse { to, primary_revision, is_all, change, digest: Bytes::new() }
+    wan::FollowResponse { to, primary_revision, is_all, change, ..wan::FollowResponse::default() }
 }
 
 /// The change that was sent, with where its follower is then, whether that was all, and the primary's revision.

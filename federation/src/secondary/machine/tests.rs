@@ -53,12 +53,24 @@ fn ca(revision: u64) -> Heard {
     let trust_domain = "example.org".parse().expect("a trust domain");
     let table = CaTable { trust_domain, config: CaConfig::default(), roots: vec![root], activation: 1 };
     let to = Cursor { revision: Revision(revision), ..Cursor::default() };
-    Heard { change: Change::Ca(Box::new(table)), to, is_all: true, primary_revision: Revision(revision), digest: None }
+    Heard {
+        change: Change::Ca(Box::new(table)),
+        to,
+        is_all: true,
+        primary_revision: Revision(revision),
+        digests: crate::Digests::default(),
+    }
 }
 
 fn alive(revision: u64) -> Heard {
     let to = Cursor { revision: Revision(revision), ..Cursor::default() };
-    Heard { change: Change::Nothing, to, is_all: true, primary_revision: Revision(revision), digest: None }
+    Heard {
+        change: Change::Nothing,
+        to,
+        is_all: true,
+        primary_revision: Revision(revision),
+        digests: crate::Digests::default(),
+    }
 }
 
 fn opened(verdict: &Verdict) -> Vec<Table> {

@@ -18,9 +18,16 @@ pub(super) fn responses(
 ) -> Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>> {
     let messages = heard.map(move |heard| {
         let _place = &place;
-        let Heard { change, to, is_all, primary_revision, digest } = heard.map_err(super::status)?;
-        let digest = digest.map(|digest| digest.0.to_vec().into()).unwrap_or_default();
-        Ok(FollowResponse { digest, ..heard_to_wire(&change, &to, is_all, primary_revision) })
+        let Heard { change, to, is_all, primary_revision, digests } = heard.map_err(super::status)?;
+        let digest = digests.lasting.map(|digest| digest.0.to_vec().into()).unwrap_or_default();
+        let (ending_after_ms, ending_digest) =
+            digests.ending.map(|(after, digest)| (after.0, digest.0.to_vec().into())).unwrap_or_default();
+        Ok(FollowResponse {
+            digest,
+            ending_digest,
+            ending_after_ms,
+            ..heard_to_wire(&change, &to, is_all, primary_revision)
+        })
     });
     let last = ended(stopped.clone());
     let farewell = stream::once(async move { Err(stopping()) }).filter(move |_| {

@@ -18,15 +18,15 @@ use carrack_authority::{
     x509::authority::SignedCertificate,
 };
 use carrack_federation::{
-    Announcement, Following, FromPrimary, Heard, IssuerSigner, Log, LogError, WanError,
+    Announcement, Digests, Following, FromPrimary, Heard, IssuerSigner, Log, LogError, WanError,
     ports::{IssuerAsked, IssuerToSign},
 };
 use carrack_host::{keys::serial::random_serial, log, tls::wan_dialer::WanDialer};
 use carrack_outside::provider;
 use carrack_proto::{
     convert::wan::{
-        cursor_to_wire, der_from_wire, der_to_wire, followed_digest, heard_from_wire, rotation::standing_to_wire,
-        servers_to_wire, table_to_wire,
+        cursor_to_wire, der_from_wire, der_to_wire, ending_digest, followed_digest, heard_from_wire,
+        rotation::standing_to_wire, servers_to_wire, table_to_wire,
     },
     wan::{AnnounceRequest, FollowRequest, PublishJwtKeyRequest, SignIssuerRequest, wan_client::WanClient},
 };
@@ -125,11 +125,20 @@ impl Log for ReplicaLog {
         self.presence.absent(&self.replica)
     }
 
-    fn digest(&self, state: State, table: Table, reads: FeatureLevel) -> BoxFuture<'_, Option<Digest>> {
+    fn digest(
+        &self,
+        state: State,
+        table: Table,
+        reads: FeatureLevel,
+        ending_after: Option<Timestamp>,
+    ) -> BoxFuture<'_, Option<Digest>> {
         async move {
             let (done, digest) = oneshot::channel();
             let work = async move {
-                let digest = followed_digest(&state, table, reads);
+                let digest = match ending_after {
+                    None => followed_digest(&state, table, reads),
+                    Some(after) => ending_digest(&state, table, reads, after),
+                };
                 if done.send(digest).is_err() {
                     log::debug!(%table, "the stream ended before its table was compared");
                 }
@@ -390,10 +399,13 @@ impl FromPrimary for ToPrimary {
                     datacenter: reached.datacenter.clone(),
                     reason: error.to_string(),
                 };
-                let digest = response.digest.as_ref().try_into().ok().map(Digest);
+                let digest = |bytes: &[u8]| bytes.try_into().ok().map(Digest);
+                let ending =
+                    digest(&response.ending_digest).map(|digest| (Timestamp(response.ending_after_ms), digest));
+                let digests = Digests { lasting: digest(&response.digest), ending };
                 let (change, to, is_all, primary_revision) =
                     heard_from_wire(response).map_err(|error| unreadable(&error))?;
-                Ok(Heard { change, to, is_all, primary_revision, digest })
+                Ok(Heard { change, to, is_all, primary_revision, digests })
             });
             Ok(Following { server, heard: heard.boxed() })
         }

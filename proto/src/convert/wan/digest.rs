@@ -8,11 +8,12 @@ use carrack_authority::{
         ROLES, SERVICE_NAMES, TRUST,
         readers::{is_readable, is_token_readable},
     },
+    time::Timestamp,
 };
 use prost::Message;
 
 use super::{
-    bundle_to_wire, intentions::intention_to_wire, jwt_key_to_wire, policy_to_wire, role_to_wire,
+    bundle_to_wire, intentions::intention_to_wire, jwt_key_to_wire, policy_to_wire, revocation_to_wire, role_to_wire,
     service_names_to_wire, token_to_wire,
 };
 use crate::stored::Sum;
@@ -34,11 +35,7 @@ pub fn followed_digest(state: &State, table: Table, reads: FeatureLevel) -> Opti
             let bundles = state.federated_bundles().filter(|_| reads >= TRUST);
             bundles.for_each(|bundle| sum.add(&bundle_to_wire(bundle).encode_to_vec()));
         }
-        Table::Tokens => {
-            let tokens = state.acl().tokens().filter(|token| !token.is_local).chain(state.hidden_tokens());
-            let tokens = tokens.filter(|token| token.expires_at.is_none() && is_token_readable(token, reads));
-            tokens.for_each(|token| sum.add(&token_to_wire(token).encode_to_vec()));
-        }
+        Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_none()),
         Table::Intentions => {
             let intentions = state.intentions().all().filter(|intention| is_readable(&***intention, reads));
             intentions.for_each(|intention| sum.add(&intention_to_wire(intention).encode_to_vec()));
@@ -46,4 +43,25 @@ pub fn followed_digest(state: &State, table: Table, reads: FeatureLevel) -> Opti
         Table::Ca | Table::Datacenters | Table::Revocations | Table::RevokedIssuers => return None,
     }
     Some(sum.digest())
+}
+
+/// The digest of the records that [`followed_digest`] leaves out, as far as they end after a time. `None`: the table has no such records, or
+/// each stream sends it whole.
+pub fn ending_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {
+    let mut sum = Sum::default();
+    match table {
+        Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_some_and(|end| end > after)),
+        Table::Revocations => {
+            let revocations = state.revocations().all().filter(|revocation| revocation.until > after);
+            revocations.for_each(|revocation| sum.add(&revocation_to_wire(revocation).encode_to_vec()));
+        }
+        Table::Ca | Table::Datacenters | Table::Policies | Table::Intentions | Table::RevokedIssuers => return None,
+    }
+    Some(sum.digest())
+}
+
+fn add_tokens(sum: &mut Sum, state: &State, reads: FeatureLevel, ends: &dyn Fn(Option<Timestamp>) -> bool) {
+    let tokens = state.acl().tokens().filter(|token| !token.is_local).chain(state.hidden_tokens());
+    let tokens = tokens.filter(|token| ends(token.expires_at) && is_token_readable(token, reads));
+    tokens.for_each(|token| sum.add(&token_to_wire(token).encode_to_vec()));
 }
