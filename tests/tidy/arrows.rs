@@ -1,5 +1,5 @@
 //! Which crate may know which: `tests -> { simulation, node } -> assembly -> api -> roles -> outside -> host -> { raft, federation } -> proto ->
-//! authority`, `outside -> aws-pca`, `outside -> pkcs11 -> authority`, and nothing else but `features`, which has no code.
+//! authority`, `outside -> aws-pca`, `outside -> pkcs11 -> authority`, `simulation -> still-clock`, and nothing else but `features`, which has no code.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::files::root;
 /// Our crates from the bottom up. Each may name those of the layers below its own.
 const LAYERS: [&[&str]; 11] = [
     &[FEATURES],
-    &["carrack-authority", "carrack-aws-pca"],
+    &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
     &["carrack-proto", "carrack-pkcs11"],
     &["carrack-raft", "carrack-federation"],
     &["carrack-host"],
@@ -24,6 +24,9 @@ const LAYERS: [&[&str]; 11] = [
 
 /// Clients of what holds a root's key: `carrack-outside` alone names them.
 const KEY_HOLDERS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
+
+/// What replaces the C library's clock: the simulator alone links it.
+const STILL_CLOCK: &str = "carrack-still-clock";
 
 /// The list of dependencies' features, which every crate may name.
 const FEATURES: &str = "carrack-features";
@@ -92,9 +95,10 @@ fn violation(arrow: &Arrow) -> Option<String> {
     };
     let to = arrow.to.split(' ').next().unwrap_or_default();
     let is_ours = to == "carrack" || to.starts_with("carrack-");
-    let is_allowed = match KEY_HOLDERS.contains(&to) {
-        true => arrow.from == "carrack-outside",
-        false => layer_of(to).is_some_and(|to| to < from),
+    let is_allowed = match to {
+        STILL_CLOCK => arrow.from == "carrack-simulation",
+        _ if KEY_HOLDERS.contains(&to) => arrow.from == "carrack-outside",
+        _ => layer_of(to).is_some_and(|to| to < from),
     };
     (is_ours && !is_allowed).then(|| format!("{} must not depend on {}", arrow.from, arrow.to))
 }
@@ -156,6 +160,7 @@ mod tests {
             ("carrack-simulation", "carrack-tests"),
             ("carrack-simulation", "carrack"),
             ("carrack-roles", "carrack-api"),
+            ("carrack-host", STILL_CLOCK),
             ("carrack-unheard-of", "serde"),
             (FEATURES, "carrack-authority"),
         ];

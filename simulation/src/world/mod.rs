@@ -22,6 +22,7 @@ use std::{
 use carrack_authority::{levels, planted};
 use carrack_host::config::{self, Config, Layers, Purpose};
 use rand::RngExt;
+use tokio::time::Instant;
 
 pub use self::ending::Report;
 use self::{
@@ -70,8 +71,10 @@ pub struct World {
 }
 
 impl World {
-    /// Builds the world of a scenario. Nothing runs yet. One world in a process: consensus draws from one source of it.
+    /// Builds the world of a scenario. Nothing runs yet. One world in a process: consensus draws from one source of it. The machine's
+    /// clock stops for the calling thread.
     pub fn build(scenario: Scenario, keep: Keep) -> Self {
+        carrack_still_clock::stop();
         let seed = Seed(scenario.seed);
         carrack_raft::runtime::seed(scenario.seed);
         verifiers::install();
@@ -121,6 +124,8 @@ impl World {
 
     /// Runs the world to its end, or to the first thing that must not be.
     pub fn run(mut self) -> Report {
+        // Outside of a host, this is the machine's clock.
+        let began = Instant::now();
         let first = host_name(PRIMARY, "a");
         self.shared.servers[&first].will_bootstrap();
         self.shared.order(Order::Start(first));
@@ -136,6 +141,9 @@ impl World {
         }
         self.shared.book().check_history(&self.shared);
         self.invariants.finish();
+        if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
+            self.shared.violate("same_seed_same_trace", "the machine's clock ran, and libraries read it");
+        }
         Report::of(&self.shared)
     }
 
