@@ -12,5 +12,6 @@ pub mod verifiers;
 
 mod age_file;
 mod curves;
+mod key_exchange;
 mod rsa_pool;
 mod search;

@@ -18,6 +18,8 @@ use rustls::{
 };
 use sha2::{Digest as _, Sha256};
 
+use super::key_exchange::KnownSecret;
+
 /// When so many signatures are known, all are forgotten.
 const GOOD_MAX: usize = 10_000;
 
@@ -33,14 +35,14 @@ pub fn install() {
     }
 }
 
-/// aws-lc with its quickest key exchange and cipher suite: worlds try certificates, and real processes the product's preferences.
+/// aws-lc with its quickest cipher suite and no key exchange: worlds try certificates, and real processes the product's preferences.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let usual = aws_lc_rs::default_provider();
         let WebPkiSupportedAlgorithms { all, mapping } = usual.signature_verification_algorithms;
         let mapping: Vec<_> = mapping.iter().map(|(scheme, verifiers)| (*scheme, remembering(verifiers))).collect();
         Arc::new(CryptoProvider {
-            kx_groups: vec![aws_lc_rs::kx_group::X25519],
+            kx_groups: vec![&KnownSecret],
             cipher_suites: vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256],
             signature_verification_algorithms: WebPkiSupportedAlgorithms {
                 all: remembering(all),
