@@ -1,13 +1,13 @@
 //! Leaves that were made together are renewed apart: each agent plans the renewal of a leaf at 45 to 55 % of its life, and those of one
 //! world are not all planned at the same part of it (a herd that comes back every half life would never end).
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use carrack_authority::time::Timestamp;
 use carrack_roles::agent::leaf_cache::Listed;
 
 use super::{Invariant, Scene};
-use crate::world::agent::Knows;
+use crate::world::agent::AgentHost;
 
 /// The invariant's name.
 const NAME: &str = "renewals_part";
@@ -25,8 +25,7 @@ pub(super) struct RenewalsPart;
 
 impl Invariant for RenewalsPart {
     fn finished(&mut self, scene: &Scene<'_>) {
-        let knows: Vec<Knows> = scene.shared.agents.values().filter_map(|agent| agent.knows()).collect();
-        let parts: Vec<u128> = knows.iter().flat_map(|knows| planned(scene, knows)).collect();
+        let parts: Vec<u128> = scene.shared.agents.values().flat_map(|agent| planned(scene, agent)).collect();
         if let Some(text) = judge(&parts) {
             scene.shared.violate(NAME, text);
         }
@@ -35,12 +34,17 @@ impl Invariant for RenewalsPart {
 
 /// When an agent renews its leaves, those apart that could not be renewed, and those that its servers tell it to renew, or have told it: a
 /// root that was left may be active again since.
-fn planned(scene: &Scene<'_>, knows: &Knows) -> Vec<u128> {
+fn planned(scene: &Scene<'_>, agent: &AgentHost) -> Vec<u128> {
+    let Some(knows) = agent.knows() else { return Vec::new() };
     let bundle = knows.followed.bundle();
     let is_leaving = |leaf: &Listed| bundle.as_ref().is_some_and(|it| it.told.leaving.contains_key(&leaf.leaf.issuer));
     let leaves = knows.leaves.list();
     let planned = leaves.iter().filter(|leaf| leaf.failures == 0 && !leaf.is_told && !is_leaving(leaf));
-    planned.map(|leaf| part(leaf, recorded_at(scene, leaf))).collect()
+    let part = |listed: &Listed| {
+        let life = listed.leaf.not_before..listed.leaf.not_after;
+        part(life, listed.renew_at, recorded_at(scene, listed), agent.clock.most_wrong())
+    };
+    planned.map(part).collect()
 }
 
 /// When the servers recorded a leaf, if one of them still has it.
@@ -50,12 +54,16 @@ fn recorded_at(scene: &Scene<'_>, listed: &Listed) -> Option<Timestamp> {
 }
 
 /// The part of its life at which a leaf is renewed. One that was dated hours back, by clocks that were wrong, had spent half of it when it
-/// came: then what was left of it counts.
-fn part(listed: &Listed, recorded_at: Option<Timestamp>) -> u128 {
-    let leaf = &listed.leaf;
-    let since = |begin: Timestamp| part_of(leaf.not_after.since(begin), listed.renew_at.since(begin));
-    let (whole, rest) = (since(leaf.not_before), recorded_at.map(since));
-    rest.filter(|rest| !WINDOW.contains(&whole) && WINDOW.contains(rest)).unwrap_or(whole)
+/// came: then what was left of it counts, by the agent's clock, which may be so `wrong`.
+fn part(life: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option<Timestamp>, wrong: Duration) -> u128 {
+    let since = |begin: Timestamp| part_of(life.end.since(begin), renew_at.since(begin));
+    let whole = since(life.start);
+    let Some(recorded_at) = recorded_at.filter(|_| !WINDOW.contains(&whole)) else { return whole };
+    let is_dated_back = recorded_at.since(life.start) > life.end.since(life.start) / 3;
+    let wrong = if is_dated_back { wrong } else { Duration::ZERO };
+    let nearest = since(recorded_at).clamp(*WINDOW.start(), *WINDOW.end());
+    let possible = since(recorded_at.plus(wrong))..=since(recorded_at.minus(wrong));
+    if possible.contains(&nearest) { nearest } else { whole }
 }
 
 /// An agent counts from when it has the leaf: of a short life, what it was on its way for is a part that shows.
@@ -88,5 +96,17 @@ mod tests {
         assert!(judge(&[part_of(hour, hour * 552 / 1000 + minute / 2)]).is_some());
         assert!(judge(&[400]).is_some());
         assert!(judge(&[600]).is_some());
+    }
+
+    #[test]
+    fn a_wrong_clock_of_the_agent_excuses_a_leaf_that_was_dated_back_and_no_other() {
+        let at = |minutes: u64| Timestamp(minutes * 60_000);
+        let holds = |begin, renew_at, wrong: u64| {
+            let part = part(at(begin)..at(1300), at(renew_at), Some(at(1000)), Duration::from_secs(wrong * 60));
+            judge(&[part]).is_none()
+        };
+        assert!(holds(500, 1150, 0) && holds(500, 1125, 20));
+        assert!(!holds(500, 1125, 0) && !holds(500, 1100, 20));
+        assert!(holds(999, 1150, 20) && !holds(999, 1125, 20));
     }
 }

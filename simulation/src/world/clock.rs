@@ -62,6 +62,8 @@ pub struct HostClock {
     drifts_since: Arc<AtomicU64>,
     /// When it was last set while it was far behind, in simulated microseconds; zero: never.
     left_far_behind_at: Arc<AtomicU64>,
+    /// The most milliseconds by which it was wrong when it was set.
+    most_wrong: Arc<AtomicU64>,
 }
 
 /// A clock that is behind by more may lead to leaves that have ended: they live for an hour at least.
@@ -76,12 +78,13 @@ impl HostClock {
             drift: Arc::default(),
             drifts_since: Arc::default(),
             left_far_behind_at: Arc::default(),
+            most_wrong: Arc::default(),
         }
     }
 
     /// Moves the clock by this many milliseconds.
     pub fn step(&self, milliseconds: i64) {
-        self.note_far_behind();
+        self.note_error();
         self.ahead.fetch_add(milliseconds, Ordering::Relaxed);
     }
 
@@ -94,7 +97,7 @@ impl HostClock {
 
     /// Shows the true time again, and keeps it.
     pub fn heal(&self) {
-        self.note_far_behind();
+        self.note_error();
         self.drift.store(0, Ordering::Relaxed);
         self.ahead.store(0, Ordering::Relaxed);
     }
@@ -116,7 +119,13 @@ impl HostClock {
         self.ahead() < -FAR_BEHIND_MS || (left_at > 0 && since <= within)
     }
 
-    fn note_far_behind(&self) {
+    /// The most by which it was ever ahead or behind.
+    pub fn most_wrong(&self) -> Duration {
+        Duration::from_millis(self.most_wrong.load(Ordering::Relaxed).max(self.ahead().unsigned_abs()))
+    }
+
+    fn note_error(&self) {
+        self.most_wrong.fetch_max(self.ahead().unsigned_abs(), Ordering::Relaxed);
         if self.ahead() < -FAR_BEHIND_MS {
             self.left_far_behind_at.store(self.world.micros(), Ordering::Relaxed);
         }
@@ -152,7 +161,7 @@ mod tests {
         world.set(Duration::from_secs(2000));
         assert_eq!(clock.ahead(), -4000);
         clock.heal();
-        assert_eq!(clock.now(), world.now());
+        assert_eq!((clock.now(), clock.most_wrong()), (world.now(), Duration::from_secs(4)));
         world.skip(Duration::from_secs(86_400));
         assert_eq!(clock.now().0, BEGIN.0 + 2_000_000 + 86_400_000);
     }
