@@ -206,73 +206,75 @@ pub enum BadRecords {
 impl State {
     /// The state's records, the head first, each table in its own order: equal states give equal records.
     pub fn to_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
-        let head = std::iter::once(self.head_record());
         let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
-        head.chain(self.cluster.iter().cloned().map(StateRecord::Cluster))
-            .chain(self.members.values().cloned().map(StateRecord::Member))
-            .chain(self.removed.values().cloned().map(StateRecord::RemovedMember))
-            .chain(self.join_tokens.values().cloned().map(StateRecord::JoinToken))
-            .chain(roots(Ca::Mesh))
-            .chain(roots(Ca::Server))
-            .chain(self.issuers.values().cloned().map(StateRecord::Issuer))
-            .chain(self.issuer_requests.values().cloned().map(StateRecord::IssuerRequest))
-            .chain(
+        // Boxed: a chain of fifty iterators is a type of 18 KB, slow to compile, and each record passes all of its links.
+        let tables: Vec<Box<dyn Iterator<Item = StateRecord> + Send + '_>> = vec![
+            Box::new(std::iter::once(self.head_record())),
+            Box::new(self.cluster.iter().cloned().map(StateRecord::Cluster)),
+            Box::new(self.members.values().cloned().map(StateRecord::Member)),
+            Box::new(self.removed.values().cloned().map(StateRecord::RemovedMember)),
+            Box::new(self.join_tokens.values().cloned().map(StateRecord::JoinToken)),
+            Box::new(roots(Ca::Mesh)),
+            Box::new(roots(Ca::Server)),
+            Box::new(self.issuers.values().cloned().map(StateRecord::Issuer)),
+            Box::new(self.issuer_requests.values().cloned().map(StateRecord::IssuerRequest)),
+            Box::new(
                 self.issuances.named().map(|(sequence, names)| StateRecord::NamesOfIssuance(sequence, names.clone())),
-            )
-            .chain(self.issuances.after(0).cloned().map(StateRecord::Issuance))
-            .chain(self.acl.policies().cloned().map(StateRecord::Policy))
-            .chain(self.acl.roles().cloned().map(StateRecord::Role))
-            .chain(self.acl.tokens().cloned().map(StateRecord::Token))
-            .chain(self.hidden_tokens.values().cloned().map(StateRecord::HiddenToken))
-            .chain(self.modified.iter().map(|(key, revision)| StateRecord::Modified(*key, *revision)))
-            .chain(self.primary.iter().cloned().map(StateRecord::Primary))
-            .chain(self.datacenters.values().cloned().map(StateRecord::Datacenter))
-            .chain(self.servers_of.iter().map(|(name, servers)| StateRecord::ServersOf(name.clone(), servers.clone())))
-            .chain(self.federation_tokens.values().cloned().map(StateRecord::FederationToken))
-            .chain(self.remote_issuers.values().cloned().map(StateRecord::RemoteIssuer))
-            .chain(self.followed.iter().map(|(table, progress)| StateRecord::Followed(*table, *progress)))
-            .chain(self.histories.all().into_iter().flat_map(|(table, history)| {
+            ),
+            Box::new(self.issuances.after(0).cloned().map(StateRecord::Issuance)),
+            Box::new(self.acl.policies().cloned().map(StateRecord::Policy)),
+            Box::new(self.acl.roles().cloned().map(StateRecord::Role)),
+            Box::new(self.acl.tokens().cloned().map(StateRecord::Token)),
+            Box::new(self.hidden_tokens.values().cloned().map(StateRecord::HiddenToken)),
+            Box::new(self.modified.iter().map(|(key, revision)| StateRecord::Modified(*key, *revision))),
+            Box::new(self.primary.iter().cloned().map(StateRecord::Primary)),
+            Box::new(self.datacenters.values().cloned().map(StateRecord::Datacenter)),
+            Box::new(
+                self.servers_of.iter().map(|(name, servers)| StateRecord::ServersOf(name.clone(), servers.clone())),
+            ),
+            Box::new(self.federation_tokens.values().cloned().map(StateRecord::FederationToken)),
+            Box::new(self.remote_issuers.values().cloned().map(StateRecord::RemoteIssuer)),
+            Box::new(self.followed.iter().map(|(table, progress)| StateRecord::Followed(*table, *progress))),
+            Box::new(self.histories.all().into_iter().flat_map(|(table, history)| {
                 let forgotten = StateRecord::Forgotten(table, history.forgotten());
                 let changed = history.entries().map(move |(revision, key)| StateRecord::Changed(table, revision, key));
                 std::iter::once(forgotten).filter(|_| history.forgotten() > Revision(0)).chain(changed)
-            }))
-            .chain(self.agents.values().cloned().map(StateRecord::Agent))
-            .chain(self.agent_tokens.values().cloned().map(StateRecord::AgentToken))
-            .chain(self.revocations.all().cloned().map(StateRecord::Revocation))
-            .chain(self.intentions.all().cloned().map(StateRecord::Intention))
-            .chain(self.acknowledgements.values().cloned().map(StateRecord::Acknowledgement))
-            .chain(self.revoked_issuers.all().cloned().map(StateRecord::RevokedIssuer))
-            .chain(self.rotation_records())
-    }
-
-    fn rotation_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
-        let standings = self.standings.iter().map(|(name, heard)| StateRecord::Standing(name.clone(), heard.clone()));
-        let under_way = self.rotation.iter().cloned().map(StateRecord::Rotation);
-        under_way
-            .chain(self.last_rotation.iter().cloned().map(StateRecord::LastRotation))
-            .chain(self.fences.values().copied().map(StateRecord::Fence))
-            .chain(self.tainted.values().cloned().map(StateRecord::TaintedRoot))
-            .chain(standings)
-            .chain(self.heard_activation.map(StateRecord::HeardActivation))
-            .chain(self.is_primary_halted.then_some(StateRecord::PrimaryHalted(true)))
-            .chain(self.rotation_period.map(StateRecord::RotationPeriod))
-            .chain(self.readers.iter().map(|(reader, reads)| StateRecord::Reader(reader.clone(), *reads)))
-            .chain((*self.clock != LogClock::default()).then(|| StateRecord::Clock(self.clock.clone())))
-            .chain(self.source_orders.iter().map(|(of, sources)| StateRecord::SourceOrder(of.clone(), sources.clone())))
-            .chain(self.logins.methods().cloned().map(StateRecord::AuthMethod))
-            .chain(self.logins.rules().cloned().map(StateRecord::BindingRule))
-            .chain(self.written_config.iter().cloned().map(StateRecord::WrittenCaConfig))
-            .chain(self.taken_back.iter().cloned().map(StateRecord::TakenBack))
-            .chain(self.compromised.values().cloned().map(StateRecord::CompromisedServer))
-            .chain(self.join_token_makers.iter().map(|(secret, maker)| StateRecord::JoinTokenBy(*secret, *maker)))
-            .chain(self.admitted_by.iter().map(|(node, maker)| StateRecord::AdmittedBy(*node, *maker)))
-            .chain(self.named_services.all().cloned().map(StateRecord::ServiceNames))
-            .chain(self.outside_providers.values().cloned().map(StateRecord::OutsideProvider))
-            .chain(self.requested_root.iter().cloned().map(StateRecord::RequestedRoot))
-            .chain(self.jwt_keys.values().cloned().map(StateRecord::JwtKey))
-            .chain(self.federated_bundles.values().cloned().map(StateRecord::FederatedBundle))
-            .chain(self.bundle_version.map(StateRecord::BundleVersion))
-            .chain(self.flows.all().cloned().map(StateRecord::Flow))
+            })),
+            Box::new(self.agents.values().cloned().map(StateRecord::Agent)),
+            Box::new(self.agent_tokens.values().cloned().map(StateRecord::AgentToken)),
+            Box::new(self.revocations.all().cloned().map(StateRecord::Revocation)),
+            Box::new(self.intentions.all().cloned().map(StateRecord::Intention)),
+            Box::new(self.acknowledgements.values().cloned().map(StateRecord::Acknowledgement)),
+            Box::new(self.revoked_issuers.all().cloned().map(StateRecord::RevokedIssuer)),
+            Box::new(self.rotation.iter().cloned().map(StateRecord::Rotation)),
+            Box::new(self.last_rotation.iter().cloned().map(StateRecord::LastRotation)),
+            Box::new(self.fences.values().copied().map(StateRecord::Fence)),
+            Box::new(self.tainted.values().cloned().map(StateRecord::TaintedRoot)),
+            Box::new(self.standings.iter().map(|(name, heard)| StateRecord::Standing(name.clone(), heard.clone()))),
+            Box::new(self.heard_activation.map(StateRecord::HeardActivation).into_iter()),
+            Box::new(self.is_primary_halted.then_some(StateRecord::PrimaryHalted(true)).into_iter()),
+            Box::new(self.rotation_period.map(StateRecord::RotationPeriod).into_iter()),
+            Box::new(self.readers.iter().map(|(reader, reads)| StateRecord::Reader(reader.clone(), *reads))),
+            Box::new((*self.clock != LogClock::default()).then(|| StateRecord::Clock(self.clock.clone())).into_iter()),
+            Box::new(
+                self.source_orders.iter().map(|(of, sources)| StateRecord::SourceOrder(of.clone(), sources.clone())),
+            ),
+            Box::new(self.logins.methods().cloned().map(StateRecord::AuthMethod)),
+            Box::new(self.logins.rules().cloned().map(StateRecord::BindingRule)),
+            Box::new(self.written_config.iter().cloned().map(StateRecord::WrittenCaConfig)),
+            Box::new(self.taken_back.iter().cloned().map(StateRecord::TakenBack)),
+            Box::new(self.compromised.values().cloned().map(StateRecord::CompromisedServer)),
+            Box::new(self.join_token_makers.iter().map(|(secret, maker)| StateRecord::JoinTokenBy(*secret, *maker))),
+            Box::new(self.admitted_by.iter().map(|(node, maker)| StateRecord::AdmittedBy(*node, *maker))),
+            Box::new(self.named_services.all().cloned().map(StateRecord::ServiceNames)),
+            Box::new(self.outside_providers.values().cloned().map(StateRecord::OutsideProvider)),
+            Box::new(self.requested_root.iter().cloned().map(StateRecord::RequestedRoot)),
+            Box::new(self.jwt_keys.values().cloned().map(StateRecord::JwtKey)),
+            Box::new(self.federated_bundles.values().cloned().map(StateRecord::FederatedBundle)),
+            Box::new(self.bundle_version.map(StateRecord::BundleVersion).into_iter()),
+            Box::new(self.flows.all().cloned().map(StateRecord::Flow)),
+        ];
+        tables.into_iter().flatten()
     }
 
     /// The state that these records are of.
