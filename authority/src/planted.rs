@@ -179,6 +179,8 @@ bugs! {
     DeniedConnectionStays = "denied-connection-stays",
     /// An envelope of a snapshot closes by the number of its records alone.
     EnvelopeClosedByCount = "envelope-closed-by-count",
+    /// A secondary that has followed an activation goes on with the roots that it has.
+    RootsNotReadAnew = "roots-not-read-anew",
 }
 
 /// A bound that the simulator may lower.

@@ -265,7 +265,7 @@ impl Machine {
         let activation = state.roots(Ca::Mesh).activation();
         let before = std::mem::replace(&mut self.activation, activation);
         // The first one comes with the roots.
-        if before == activation || before == 0 {
+        if before == activation || before == 0 || planted::is(Bug::RootsNotReadAnew) {
             return None;
         }
         let stream = self.streams.get_mut(&Table::Ca)?;

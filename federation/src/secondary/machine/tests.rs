@@ -373,3 +373,26 @@ async fn a_new_stream_reads_a_small_table_whole_and_goes_on_in_a_large_one() {
         assert!(actions.contains(&Action::Open(table, from)), "{table}: {actions:?}");
     }
 }
+
+/// The primary has activated a second root and prepared the first one again, to roll back. The flip here retires the first one.
+#[tokio::test(start_paused = true)]
+async fn the_roots_are_read_anew_after_an_activation_was_followed() {
+    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
+    let mut rotated = ca(9);
+    let Change::Ca(table) = &mut rotated.change else { unreachable!("it is the table of roots") };
+    let second = Root { made: new_root("second", KeyId([2; 20])), activation: 2, ..table.roots[0].clone() };
+    (table.roots[0].phase, table.activation) = (RootPhase::Prepared, 2);
+    table.roots.push(second);
+    machine.look(&state, now);
+    for heard in [ca(5), rotated] {
+        let actions = take(&mut machine, &state, now, Input::Heard(Table::Ca, heard));
+        let Some(Action::Follow(_, command)) = actions.first() else { panic!("{actions:?}") };
+        propose(&mut state, command.clone());
+        let actions = take(&mut machine, &state, now, Input::Followed(Table::Ca, Ok(())));
+        assert!(!actions.contains(&Action::Close(Table::Ca)), "{actions:?}");
+    }
+    propose(&mut state, Command::FollowActivation { activation: 2 });
+    assert_eq!(state.roots(Ca::Mesh).find(&ROOT).map(|root| root.phase), Some(RootPhase::Retired));
+    let actions = machine.look(&state, now).actions;
+    assert_eq!(actions[..2], [Action::Close(Table::Ca), Action::Open(Table::Ca, Cursor::default())]);
+}
