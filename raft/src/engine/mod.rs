@@ -69,6 +69,14 @@ pub enum EngineError {
         /// What the database says.
         reason: String,
     },
+    /// The files of the database are not what it wrote.
+    #[error("the database in {path} is damaged: {reason}")]
+    Unreadable {
+        /// Where it is.
+        path: String,
+        /// What the database says.
+        reason: String,
+    },
     /// A read or a write fails.
     #[error("the database fails to {operation}")]
     Database {

@@ -43,14 +43,17 @@ impl SledEngine {
     /// Opens the database in `path`, or makes one.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
         let broken = |reason: String| EngineError::Open { path: path.display().to_string(), reason };
+        let damaged = |reason: String| EngineError::Unreadable { path: path.display().to_string(), reason };
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
         made.map_err(|error| broken(error.to_string()))?;
         order_writes(path);
         // sled panics on some damage; nothing of it stays after a panic here.
         let opened = catch_unwind(AssertUnwindSafe(|| open_database(path)));
         let (database, log, slots) = match opened {
-            Ok(opened) => opened.map_err(|error| broken(error.to_string()))?,
-            Err(_) => return Err(broken("it panicked on a damaged file".to_owned())),
+            Ok(Ok(opened)) => opened,
+            Ok(Err(error @ sled::Error::Corruption { .. })) => return Err(damaged(error.to_string())),
+            Ok(Err(error)) => return Err(broken(error.to_string())),
+            Err(_) => return Err(damaged("sled panicked while it read the files".to_owned())),
         };
         let durable = File::open(path.join("db")).map_err(|error| broken(error.to_string()))?;
         // Not every file system hands the flag on to new files: btrfs does not.

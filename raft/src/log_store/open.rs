@@ -74,7 +74,10 @@ impl LogError {
     /// errors of the high-water file bring their own advice.
     pub(crate) fn is_loss(&self) -> bool {
         match self {
-            Self::Engine(error) => matches!(error, EngineError::Damaged { .. } | EngineError::Hole { .. }),
+            Self::Engine(EngineError::Database { source, .. }) => matches!(source, sled::Error::Corruption { .. }),
+            Self::Engine(error) => {
+                matches!(error, EngineError::Unreadable { .. } | EngineError::Damaged { .. } | EngineError::Hole { .. })
+            }
             Self::Entry { source, .. } | Self::Record { source, .. } => {
                 !matches!(source, DecodeError::UnknownSchema { .. })
             }

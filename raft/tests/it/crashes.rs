@@ -187,6 +187,15 @@ async fn a_server_with_a_damaged_store_is_told_to_rejoin() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_whose_database_is_too_damaged_to_open_is_told_to_rejoin() {
+    let mut cluster = Cluster::formed(1, quick()).await;
+    cluster.stop(1).await;
+    std::fs::write(cluster.directory(1).join("log/conf"), "not what sled wrote").unwrap();
+    let text = chain_of(&cluster.try_start(1).await.unwrap_err());
+    assert!(text.contains("is damaged") && text.contains(&rejoin(NodeId(1))), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nobody_is_told_to_give_up_what_a_newer_build_wrote() {
     for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Starts] {
         let text = refusal_of(kind, of_a_newer_build(kind)).await;
