@@ -86,6 +86,87 @@ fn a_datacenter_of_one_server_goes_on_from_a_copy() {
 }
 
 #[test]
+fn a_majority_that_was_lost_begins_from_copies_with_the_flag_and_keeps_what_the_newest_directory_has() {
+    let mut cluster = Cluster::form(3);
+    let copies = ["b", "c"].map(|name| (name, tempfile::tempdir().expect("a temporary directory can be made")));
+    for (name, copy) in &copies {
+        copy_and_go_on(&mut cluster, name, copy.path());
+    }
+    let (_, secret) = make_token(&cluster);
+    cluster.server("a").stop();
+    for (name, copy) in &copies {
+        put_back(&mut cluster, name, copy.path());
+    }
+    for names in [&["a", "b"][..], &["c"]] {
+        for name in names {
+            cluster.server(name).flags.push("--all-restored".into());
+            cluster.server(name).start(Start::Again);
+        }
+        names.iter().for_each(|name| cluster.server(name).wait_until_ready());
+    }
+    cluster.wait_until_known(&secret);
+    cluster.kill_all();
+    for server in &mut cluster.servers {
+        server.flags.retain(|flag| flag != "--all-restored");
+        server.start(Start::Again);
+    }
+    cluster.wait_until_all_issue();
+    assert_eq!(sign(&mut cluster, "c", &secret), 200);
+}
+
+/// The primary's log has passed the secondary's cursors again, so that only digests show what it has missed.
+#[test]
+fn a_secondary_that_connects_late_to_a_restored_primary_hears_of_deleted_tokens_and_revoked_leaves() {
+    const READ_ANEW: &str = "is read anew";
+    let wan = Wan::new(Duration::ZERO);
+    let mut primary = Cluster::form_primary(1, &wan);
+    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let put = |cluster: &Cluster, path: &str, body: Value| {
+        let answer = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(&body));
+        let answer = answer.expect("an answer");
+        assert_eq!(answer.status, 200, "{}", answer.body);
+        answer.json()
+    };
+    let expiring = |cluster: &Cluster| put(cluster, "/v1/acl/token", json!({ "ExpirationTTL": "1h" }));
+    let token = expiring(&primary);
+    let text = |field: &str| token[field].as_str().expect("a token has its ids");
+    let revoke = |cluster: &Cluster, serial: &str| {
+        put(cluster, "/v1/carrack/revocation", json!({ "SerialNumber": serial, "NotAfter": token["ExpirationTime"] }))
+    };
+    let wait_until_revoked = |serial: &str| {
+        let client = secondary.any().client().with_token(&secondary.token);
+        wait::until("the secondary to hear of a revocation", || {
+            let answer = client.read(&format!("/v1/carrack/revocation?stale&serial={serial}"))?;
+            wait::holds(answer["Revoked"] == true, || answer.to_string())
+        });
+    };
+    let copy = tempfile::tempdir().expect("a temporary directory can be made");
+    copy_and_go_on(&mut primary, "a", copy.path());
+    (0..20).for_each(|_| drop(expiring(&primary)));
+    let (lost, missed) = ("01".repeat(20), "02".repeat(20));
+    revoke(&primary, &lost);
+    wait_until_revoked(&lost);
+    secondary.wait_until_known(expiring(&primary)["SecretID"].as_str().expect("a token has a secret"));
+    assert!(!secondary.any().log().contains(READ_ANEW), "{}", secondary.any().log_tail());
+
+    wan.cut();
+    put_back(&mut primary, "a", copy.path());
+    primary.server("a").start(Start::Again);
+    primary.server("a").wait_until_ready();
+    primary.any().carrack(&primary.token, &["acl", "token", "delete", text("AccessorID")]).expect_output();
+    revoke(&primary, &missed);
+    (0..60).for_each(|_| drop(expiring(&primary)));
+    wan.heal();
+    let client = secondary.any().client().with_token(text("SecretID"));
+    wait::until("the secondary to forget the deleted token", || {
+        let answer = client.send("GET", "/v1/acl/token/self?stale", None)?;
+        wait::holds(answer.status == 403, || format!("{} {}", answer.status, answer.body))
+    });
+    wait_until_revoked(&missed);
+    assert_eq!(secondary.any().log().matches(READ_ANEW).count(), 2, "{}", secondary.any().log_tail());
+}
+
+#[test]
 fn a_secondary_forgets_with_a_primary_that_came_back_from_copies() {
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
