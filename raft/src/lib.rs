@@ -40,7 +40,7 @@ pub use membership::MembershipError;
 pub use network::{PeerServer, RpcService, Transfer};
 pub use proposer::{ProposeError, Proposed};
 pub use reads::ReadError;
-pub use replica::{InitializeError, OpenError, Replica, ReplicaOptions, ReplicaPorts};
+pub use replica::{InitializeError, OpenError, Replica, ReplicaOptions, ReplicaPorts, SurvivorError};
 pub use snapshot::SnapshotError;
 pub use starts::StartsError;
 pub use status::{Leadership, MembershipId, MembershipView, Replication, Role, Status};

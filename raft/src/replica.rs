@@ -24,7 +24,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-pub use self::open::{OpenError, ReplicaOptions, ReplicaPorts};
+pub use self::{
+    open::{OpenError, ReplicaOptions, ReplicaPorts},
+    survivor::SurvivorError,
+};
 use crate::{
     agents::AgentRegistry,
     applied::{AppliedState, Published},

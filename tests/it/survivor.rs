@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use carrack_tests::{cluster::Cluster, server::Start, wait};
+use carrack_tests::{cluster::Cluster, ports::free_address, server::Start, wait};
 use serde_json::Value;
 
 #[test]
@@ -51,4 +51,21 @@ fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
     cluster.server("c").wait_until_ready();
     let listed = cluster.server("c").carrack(&token, &["members", "list"]).expect_output();
     assert!(listed.contains('d'), "{listed}");
+}
+
+#[test]
+fn a_server_does_not_go_on_alone_while_another_one_answers_at_a_new_address() {
+    let mut cluster = Cluster::form(2);
+    cluster.kill_all();
+    let moved = cluster.server("a");
+    (moved.raft, moved.grpc) = (free_address(), free_address());
+    moved.start(Start::Again);
+    wait::until("a to listen", || moved.client().send("GET", "/livez", None).map(drop));
+    let address = moved.grpc.to_string();
+    let last = cluster.server("b");
+    fs::write(last.data_directory().join("go-on-alone"), "").expect("a file can be written");
+    last.flags.extend(["--server-address".to_owned(), address.clone()]);
+    last.start(Start::Again);
+    assert!(!last.wait_for_end().success());
+    assert!(last.log().contains(&format!("answers at {address}, so it is not lost")), "{}", last.log_tail());
 }

@@ -22,7 +22,7 @@ use carrack_roles::server::{
 use uuid::{Builder, Uuid};
 
 use super::{
-    lost_volume,
+    other_servers,
     start::{Parts, Start},
     start_error::StartError,
 };
@@ -40,7 +40,7 @@ impl Parts {
             (_, Start::Again | Start::Restored) => Ok(data.server()?),
             (contents, Start::Bootstrap) => {
                 if contents == Contents::Empty {
-                    lost_volume::rule_out(&self.config, &self.ports.network, &self.tls_clock()).await?;
+                    other_servers::rule_out_datacenter(&self.config, &self.ports.network, &self.tls_clock()).await?;
                 }
                 // An earlier attempt to begin as a secondary may have left one.
                 self.keys.forget_federation_token().map_err(|error| StartError::Own(error.into()))?;

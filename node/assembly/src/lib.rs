@@ -4,7 +4,7 @@ mod agent;
 mod identity;
 mod late_clock;
 mod listeners;
-mod lost_volume;
+mod other_servers;
 mod server;
 mod start;
 mod start_error;

@@ -47,6 +47,7 @@ use tokio::sync::watch;
 use super::{
     late_clock::LateClock,
     listeners::Bound,
+    other_servers,
     server::{Server, Stop, Tasks},
     start_error::StartError,
     tasks::{Reports, start_streams},
@@ -187,6 +188,10 @@ impl Parts {
         metrics: &Arc<Metrics>,
         clock: &TlsClock,
     ) -> Result<Replica, StartError> {
+        let is_alone = data.goes_on_alone()?;
+        if is_alone {
+            other_servers::rule_out_survivors(identity, &self.config, &self.ports.network, clock).await?;
+        }
         let raft = &self.config.raft;
         let options = ReplicaOptions {
             node: identity.node,
@@ -214,7 +219,7 @@ impl Parts {
             entropy: self.ports.entropy.clone(),
             fatal: self.ports.fatal.clone(),
             observer: self.ports.observer.clone(),
-            survivor: data.goes_on_alone()?.then(|| self.answers()),
+            survivor: is_alone.then(|| self.answers()),
         };
         Ok(Replica::open(options, ports).await?)
     }
