@@ -161,8 +161,8 @@ impl ClockTask {
             return false;
         }
         tracing::warn!(%stamp, %median, "no majority of the servers' clocks is within 5 s of the log's time");
-        let begun_anew = median.max(self.stamp_of_log());
-        distance_of(begun_anew, stamp) > AGREEMENT
+        // A new leader would begin at the log's last stamp. That lags by up to `IDLE_MAX`, which is no reason to hand over again and again.
+        median >= self.stamp_of_log() && distance_of(median, stamp) > AGREEMENT
     }
 
     async fn hand_over(&self, readings: &Readings) -> Next {

@@ -89,6 +89,24 @@ async fn a_leader_whose_stamps_are_not_those_of_a_majority_hands_over() {
     assert!(ahead > Duration::from_secs(3590), "{ahead:?}");
 }
 
+/// A clock that begins anew does so at the log's last stamp, and the time since then is lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_leader_does_not_begin_anew_when_the_log_is_ahead_of_every_clock() {
+    let second = Duration::from_secs(1);
+    let tuning = Tuning { clock_asked_every: second / 4, clock_handed_over_after: second, ..quick() };
+    let cluster = Cluster::formed(1, tuning).await;
+    cluster.clocks[&1].skew(-HOUR_MS);
+    let before = cluster.replica(1).state();
+    // The leader may record what it knows of the clocks first.
+    for index in before.index + 1..before.index + 5 {
+        let applied = cluster.replica(1).wait_index(index, crate::cluster::soon()).await.unwrap();
+        if applied.state.now().since(before.state.now()) >= 9 * second {
+            return;
+        }
+    }
+    panic!("the log's time stands still");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_server_whose_clock_was_set_begins_anew() {
     let second = Duration::from_secs(1);
