@@ -11,13 +11,18 @@ use std::{
 };
 
 use carrack_authority::{
-    command::Command,
+    command::{Command, Entry},
     id::{FeatureLevel, NodeId, Revision},
     outcome::{Outcome, WatchKey},
     time::Timestamp,
 };
-use carrack_proto::raft::raft_server::RaftServer;
-use openraft::{BasicNode, Instant as _, ReadPolicy, async_runtime::WatchReceiver, raft::AppendEntriesRequest};
+use carrack_proto::{
+    raft::raft_server::RaftServer,
+    stored::{self, Kind},
+};
+use openraft::{
+    BasicNode, EntryPayload, Instant as _, ReadPolicy, async_runtime::WatchReceiver, raft::AppendEntriesRequest,
+};
 use tokio::{
     sync::{Semaphore, watch},
     task::JoinSet,
@@ -51,6 +56,8 @@ use crate::{
 const TRANSFER_AGAIN: Duration = Duration::from_secs(3);
 /// A leader is not called silent before this: a busy machine pauses for a second.
 const SILENT_AFTER_MIN: Duration = Duration::from_secs(2);
+/// The most entries that are read ahead of the state. Each append writes down how far the log is committed, so a crash loses few.
+const UNAPPLIED_MAX: usize = 256;
 
 /// openraft with our types.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -214,6 +221,17 @@ impl Replica {
     /// Everything about this replica, now.
     pub fn status(&self) -> Status {
         self.core.status()
+    }
+
+    /// The commands that follow this server's state in its log. They are hints: only a leader can tell whether they were committed.
+    pub fn unapplied(&self) -> Vec<Command> {
+        let entries = self.core.log.after(self.state().index, UNAPPLIED_MAX).into_iter();
+        let decoded = entries.filter_map(|entry| match entry.payload {
+            // One that cannot be read ends the server when it is applied, with the reason.
+            EntryPayload::Normal(commands) => stored::decode::<Entry>(Kind::Commands, &commands.0).ok(),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        });
+        decoded.flat_map(|entry| entry.proposals).map(|proposal| proposal.command).collect()
     }
 
     /// Why this server takes no part: it runs from an old copy of its data directory, or one of the others does. `None`: it does.

@@ -1,5 +1,6 @@
 //! Servers come back at other addresses, all of them at once too: they say where they look for whom, and one address brings them together.
 
+use carrack_raft::engine::{Engine as _, SledEngine, Slot};
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
@@ -16,6 +17,11 @@ fn move_away(server: &mut Server) {
 
 fn name_server(server: &mut Server, other: &str) {
     server.flags.extend(["--server-address".to_owned(), other.to_owned()]);
+}
+
+/// The log of a stopped server.
+fn log_of(server: &Server) -> SledEngine {
+    SledEngine::open(&server.data_directory().join("log")).expect("the log opens")
 }
 
 fn start_all(cluster: &mut Cluster) {
@@ -73,13 +79,21 @@ fn servers_that_have_all_moved_say_where_they_look_and_meet_where_one_of_them_is
     // Two of them are told where the first one is; that one is told nothing.
     let first = cluster.servers[0].grpc.to_string();
     cluster.kill_all();
+    let committed = |server| log_of(server).get(Slot::Committed).expect("the log is sound").expect("it has committed");
+    let committed: Vec<Vec<u8>> = cluster.servers.iter().map(committed).collect();
     cluster.servers[1..].iter_mut().for_each(|server| name_server(server, &first));
     start_all(&mut cluster);
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
     wait_until_recorded(&cluster);
 
-    // Now it is recorded, and the setting has done its work.
+    // Now it is recorded, and the setting has done its work: also after a crash that loses how far the log was committed.
     cluster.kill_all();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be made");
+    for (server, committed) in cluster.servers.iter().zip(committed) {
+        let mut log = log_of(server);
+        log.put(Slot::Committed, &committed).expect("the log can be written");
+        runtime.block_on(log.sync()).expect("the log can be synced");
+    }
     cluster.servers[1..].iter_mut().for_each(|server| server.flags.clear());
     start_all(&mut cluster);
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);

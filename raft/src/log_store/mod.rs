@@ -140,6 +140,11 @@ impl LogStore {
         self.window().bytes
     }
 
+    /// The first entries after `index`, at most `count`.
+    pub(crate) fn after(&self, index: u64, count: usize) -> Vec<Entry> {
+        self.window().entries.range(index + 1..).take(count).map(|(_, entry)| entry.clone()).collect()
+    }
+
     /// The last entry deleted from the front.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.window().purged

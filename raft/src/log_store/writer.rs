@@ -49,7 +49,8 @@ pub(super) struct Writer {
     size_on_disk: Arc<AtomicU64>,
     /// The last entry that is durable.
     durable: Arc<AtomicU64>,
-    /// Goes with the next append, or with the next tick if there is none: it saves a wait at start, and nothing depends on it.
+    /// Goes with the next append, or with the next tick if there is none: it saves a wait at start. A crash may lose it, and the
+    /// state then lacks its last entries until there is a leader.
     committed: Option<LogId>,
 }
 

@@ -56,7 +56,7 @@ impl Task for LeaderlessTask {
             if since.elapsed() < SEARCH_AFTER || observed.state.member(self.search.own.node).is_none() {
                 return Ok(Step::Idle(LOOK));
             }
-            let asked = self.search.look(&observed.state).await;
+            let asked = self.search.look(&observed.state, self.replica.unapplied()).await;
             if let Some(removed) = removed(&observed.state, &self.search, &asked) {
                 self.search.peers.was_removed(removed);
                 return Ok(Step::Idle(LOOK));

@@ -9,7 +9,7 @@ use std::{
 };
 
 use carrack_authority::{
-    State,
+    Command, State,
     id::{Digest, NodeId},
     member::Addresses,
     spiffe::Name,
@@ -59,10 +59,15 @@ pub(crate) type Asked = BTreeMap<String, Result<Told, String>>;
 
 impl Search {
     /// Asks every address at which a server of this datacenter may be, and notes where the others are said to be.
-    pub async fn look(&self, state: &State) -> Asked {
+    /// `unapplied`: after a crash of all servers, their new addresses may be in the log and not in the state.
+    pub async fn look(&self, state: &State, unapplied: Vec<Command>) -> Asked {
+        let announced = unapplied.into_iter().filter_map(|command| match command {
+            Command::AnnounceServer { addresses, .. } => Some(addresses.grpc),
+            _ => None,
+        });
         let recorded = state.members().map(|member| member.addresses.grpc.clone());
         let said = self.peers.heard_of().into_iter().flat_map(|node| self.peers.said_of(node)).map(|place| place.grpc);
-        let asked = self.ask_all(self.configured.iter().cloned().chain(recorded).chain(said)).await;
+        let asked = self.ask_all(self.configured.iter().cloned().chain(recorded).chain(announced).chain(said)).await;
         for told in asked.values().flatten().filter(|told| told.server.cluster == self.own.cluster) {
             for (node, place) in &told.servers {
                 self.peers.hear(*node, place.clone(), *node == told.server.node);
