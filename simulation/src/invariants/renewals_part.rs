@@ -3,10 +3,10 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use carrack_authority::time::Timestamp;
+use carrack_authority::{Command, time::Timestamp};
 use carrack_roles::agent::leaf_cache::Listed;
 
-use super::{Invariant, Scene};
+use super::{Invariant, Scene, seen::Applied};
 use crate::world::agent::AgentHost;
 
 /// The invariant's name.
@@ -24,6 +24,15 @@ const LOCKSTEP_MIN: usize = 5;
 pub(super) struct RenewalsPart;
 
 impl Invariant for RenewalsPart {
+    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+        for proposal in &applied.commands.proposals {
+            if let Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. } = &proposal.command
+            {
+                scene.shared.book().recorded_at.entry(issuance.serial).or_insert_with(|| scene.shared.clock.now());
+            }
+        }
+    }
+
     fn finished(&mut self, scene: &Scene<'_>) {
         let parts: Vec<u128> = scene.shared.agents.values().flat_map(|agent| planned(scene, agent)).collect();
         if let Some(text) = judge(&parts) {
@@ -42,15 +51,10 @@ fn planned(scene: &Scene<'_>, agent: &AgentHost) -> Vec<u128> {
     let planned = leaves.iter().filter(|leaf| leaf.failures == 0 && !leaf.is_told && !is_leaving(leaf));
     let part = |listed: &Listed| {
         let life = listed.leaf.not_before..listed.leaf.not_after;
-        part(life, listed.renew_at, recorded_at(scene, listed), agent.clock.most_wrong())
+        let recorded_at = scene.shared.book().recorded_at.get(&listed.leaf.serial).copied();
+        part(life, listed.renew_at, recorded_at, agent.clock.most_wrong())
     };
     planned.map(part).collect()
-}
-
-/// When the servers recorded a leaf, if one of them still has it.
-fn recorded_at(scene: &Scene<'_>, listed: &Listed) -> Option<Timestamp> {
-    let mut records = scene.views.values().filter_map(|view| view.state.issuances().find(&listed.leaf.serial));
-    records.next().map(|record| record.recorded_at)
 }
 
 /// The part of its life at which a leaf is renewed. One that was dated hours back, by clocks that were wrong, had spent half of it when it

@@ -71,6 +71,8 @@ pub(crate) struct Book {
     pub(crate) has_read_registers: bool,
     /// Every leaf that a client has received.
     pub(crate) leaves: BTreeMap<Serial, Leaf>,
+    /// The true time at which each leaf was recorded: the log's time follows clocks that are wrong.
+    pub(crate) recorded_at: BTreeMap<Serial, Timestamp>,
     /// The one that each host received last for each identity.
     pub(crate) newest: BTreeMap<(String, String), Serial>,
     /// The join tokens with which servers of the primary have become voters.

@@ -83,9 +83,8 @@ async fn tries(beside: &mut Beside) -> Result<(), String> {
         let answer = beside.ask(&leaves::path(service)).await;
         let facts = asking.take(service, expect(&answer)?).ok_or("its leaf cannot be used")?;
         let now: Timestamp = shared.clock.now();
-        // One that was signed while the clocks were behind the log's time begins earlier by the gap, which was no part of its life.
-        let own = state_of(&shared, agent.datacenter).ok_or("nobody runs")?;
-        let begins = own.issuances().find(&facts.serial).map_or(facts.not_before, |record| record.recorded_at);
+        // One that was signed while the clocks were behind begins earlier by the gap, which was no part of its life.
+        let begins = shared.book().recorded_at.get(&facts.serial).copied().unwrap_or(facts.not_before);
         if facts.not_after.since(now) <= facts.not_after.since(begins) / 3 {
             return Err(format!("its leaf of {service} ends {}, and it is {now}", facts.not_after));
         }
