@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carrack_authority::{State, intention::Party};
+use carrack_authority::{Entry, State, WatchKey, intention::Party};
 
 use super::{
     Invariant, Scene,
@@ -24,13 +24,22 @@ pub(super) struct WakesItsOwn {
 
 impl Invariant for WakesItsOwn {
     fn decided(&mut self, _scene: &Scene<'_>, applied: &Applied) {
-        let written = differing(&applied.before, &applied.after);
-        if !written.is_empty() {
-            let has = |name: &String| {
-                Party::parse("destination", name).is_ok_and(|it| applied.after.intentions().has_destination(&it))
-            };
-            let is_one_empty = !written.iter().all(has);
-            self.written.insert(applied.index, (written, is_one_empty));
+        if applied.before.modified(&WatchKey::Intentions) == applied.after.modified(&WatchKey::Intentions) {
+            return;
+        }
+        let (written, is_one_empty) = self.written.entry(applied.index).or_default();
+        // Command by command: one may take the last intention of a destination, and the next one give it another.
+        let mut before = applied.before.clone();
+        for count in 1..=applied.commands.proposals.len() {
+            let mut after = applied.before.clone();
+            let proposals = applied.commands.proposals[..count].to_vec();
+            after.apply(applied.index, &Entry { stamp: applied.commands.stamp, proposals });
+            for name in differing(&before, &after) {
+                *is_one_empty |=
+                    !Party::parse("destination", &name).is_ok_and(|it| after.intentions().has_destination(&it));
+                written.insert(name);
+            }
+            before = after;
         }
     }
 
