@@ -46,8 +46,6 @@ impl State {
         }
         if former.is_none() {
             change.check_made_once(&what(), NamedKey::of(service).0)?;
-            self.forget_released_names(change);
-            check::room("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
         }
         check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
         if !names.is_empty() {
@@ -56,6 +54,11 @@ impl State {
         let new: Vec<&DnsName> = names.iter().filter(|name| !has.is_some_and(|has| has.contains(*name))).collect();
         for name in &new {
             self.check_new_name(change, service, name, takes_over)?;
+        }
+        // The last check, so that a refusal changes nothing: there is room as soon as one record is forgotten.
+        if former.is_none() {
+            self.forget_released_names(change);
+            check::room("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
         }
         for name in new {
             if let Some(owner) = self.named_services.owner(name).cloned()

@@ -95,6 +95,9 @@ fn a_name_that_was_given_up_is_free_when_the_last_leaf_with_it_ends_or_is_revoke
     for minute in (0..62).rev() {
         propose(&mut later, at.minus(Duration::from_secs(60 * minute)), Command::SetHalt { halted: false });
     }
+    let taken = put(&later, "cache", &["unused.internal"], false);
+    assert!(matches!(propose(&mut later, at, taken), Outcome::Rejected(_)));
+    assert!(later.named_services().of(&name("web")).is_some(), "a refusal changes nothing");
     let command = put(&later, "cache", &["web.internal"], false);
     assert_eq!(propose(&mut later, at, command), Outcome::Done);
     assert!(later.named_services().of(&name("web")).is_none(), "there is nothing left to know");
