@@ -51,8 +51,8 @@ pub async fn listen(context: Arc<Context>, mut stopped: watch::Receiver<bool>) {
         let former = leadership.borrow().leader;
         tokio::select! {
             _ = stopped.wait_for(|stopped| *stopped) => return,
-            // Whoever was silent may have come back with the leader.
-            _ = leadership.wait_for(|now| now.leader.is_some() && now.leader != former) => {}
+            // Whoever was silent may have come back with the leader. Once consensus has ended, this fails at once each time.
+            Ok(_) = leadership.wait_for(|now| now.leader.is_some() && now.leader != former) => {}
             () = sleep(ASK_EVERY) => {}
         }
         let asked_at = context.replica.log_time();
