@@ -44,6 +44,10 @@ impl FreshIssuers {
         self.lock().insert(issuer, None);
     }
 
+    fn has(&self, issuer: &KeyId) -> bool {
+        self.lock().contains_key(issuer)
+    }
+
     /// Until when none is asked for, by root, because of an issuer that signs.
     fn rest(&self, state: &State, now: Timestamp, signs: impl Fn(&Issuer) -> bool) -> BTreeMap<KeyId, Timestamp> {
         let mut fresh = self.lock();
@@ -64,6 +68,26 @@ impl FreshIssuers {
     }
 }
 
+/// In a secondary: the issuers that have not begun by the clocks here, by root. Another one helps if the primary's clocks were ahead and are
+/// right again; if those here are behind, each one is the same. The server cannot tell which, so the pauses between them grow.
+#[derive(Default)]
+struct Early(Mutex<BTreeMap<KeyId, Wait>>);
+
+impl Early {
+    /// Until when none is asked for in the place of these, by root.
+    fn rest<'a>(&self, early: impl Iterator<Item = &'a Issuer>, now: Timestamp) -> BTreeMap<KeyId, Timestamp> {
+        let mut waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (former, mut rests) = (std::mem::take(&mut *waits), BTreeMap::new());
+        for issuer in early {
+            let wait = Wait::after(former.get(&issuer.root).copied(), issuer.id, now);
+            waits.insert(issuer.root, wait);
+            let until = wait.since.plus(wait.patience).min(issuer_renewed_at(issuer));
+            rests.extend((now < until).then_some((issuer.root, until)));
+        }
+        rests
+    }
+}
+
 /// In a secondary: since when the server has waited for the answer to one request, and for how long it does. The primary answers one key with
 /// one certificate, and what it signed while its clocks were hours ahead is not valid here: only another key helps.
 #[derive(Default)]
@@ -76,11 +100,22 @@ struct Wait {
     patience: Duration,
 }
 
-impl Waiting {
+impl Wait {
     const PATIENCE_MIN: Duration = Duration::from_secs(60);
     /// Each answer stays recorded in the primary until it ends.
     const PATIENCE_MAX: Duration = Duration::from_secs(3600);
 
+    /// The wait for a key: `former` goes on if it is for the same one, and otherwise a wait twice as long begins.
+    fn after(former: Option<Self>, key: KeyId, now: Timestamp) -> Self {
+        match former {
+            Some(wait) if wait.key == key => Self { since: wait.since.min(now), ..wait },
+            Some(wait) => Self { key, since: now, patience: (wait.patience * 2).min(Self::PATIENCE_MAX) },
+            None => Self { key, since: now, patience: Self::PATIENCE_MIN },
+        }
+    }
+}
+
+impl Waiting {
     /// The key that is waited for in vain: the primary was heard for long enough, and has not given a certificate that is valid here.
     fn in_vain(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -89,14 +124,7 @@ impl Waiting {
             *waiting = None;
             return None;
         };
-        let wait = match *waiting {
-            Some(wait) if wait.key == request.key => Wait { since: wait.since.min(now), ..wait },
-            former => {
-                let patience =
-                    former.map_or(Self::PATIENCE_MIN, |former| (former.patience * 2).min(Self::PATIENCE_MAX));
-                Wait { key: request.key, since: now, patience }
-            }
-        };
+        let wait = Wait::after(*waiting, request.key, now);
         *waiting = Some(wait);
         let was_heard = state.progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
         (was_heard && now >= wait.since.plus(wait.patience)).then_some(wait.key)
@@ -110,6 +138,7 @@ pub struct OwnIssuerTask {
     keys: Arc<ServerKeys>,
     desk: Arc<IssuingDesk>,
     fresh: FreshIssuers,
+    early: Early,
     waiting: Waiting,
 }
 
@@ -133,7 +162,15 @@ impl Task for OwnIssuerTask {
 
 impl OwnIssuerTask {
     pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, desk: Arc<IssuingDesk>) -> Self {
-        Self { node, replica, keys, desk, fresh: FreshIssuers::default(), waiting: Waiting::default() }
+        Self {
+            node,
+            replica,
+            keys,
+            desk,
+            fresh: FreshIssuers::default(),
+            early: Early::default(),
+            waiting: Waiting::default(),
+        }
     }
 
     async fn keep_issuers(&self, state: &State) -> Result<Step, StepError> {
@@ -174,7 +211,14 @@ impl OwnIssuerTask {
 
     /// Until when this server asks for no issuer, by root.
     fn rests(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
-        self.fresh.rest(state, now, |issuer| self.is_own(issuer) && held.contains(&issuer.id))
+        let signs = |issuer: &Issuer| self.is_own(issuer) && held.contains(&issuer.id);
+        let mut rests = self.fresh.rest(state, now, signs);
+        if state.primary().is_some() {
+            let clocks = state.clock().by_clocks(now);
+            let early = state.issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
+            rests.extend(self.early.rest(early.map(|issuer| &**issuer), now));
+        }
+        rests
     }
 
     /// A key whose certificate is recorded, under whichever root, waits no more: the next one does not take its place.
