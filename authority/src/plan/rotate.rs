@@ -51,6 +51,13 @@ pub enum Rotate {
         /// The active root, as it was observed.
         expected_active: Option<KeyId>,
     },
+    /// Give the rotation up: its root was made while the clocks were ahead, and nothing that it signed would be valid.
+    Abandon {
+        /// The rotation.
+        rotation: Revision,
+        /// When its root begins.
+        begins_at: Timestamp,
+    },
     /// Every datacenter that can be reached issues under the new root.
     Finish {
         /// The rotation.
@@ -145,6 +152,10 @@ pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Next 
     if root.phase == RootPhase::Active {
         return flip(state, now, rotation, root);
     }
+    // By the log's time, which goes back only on an operator's word: clocks that are behind for a moment end no rotation.
+    if root.made.not_before > now && state.supports(CLOCKS) && can_abandon(state, rotation) {
+        return step(Rotate::Abandon { rotation: rotation.id, begins_at: root.made.not_before });
+    }
     let active = state.roots(Ca::Mesh).active().map(|active| active.made.id);
     if let Some(signed_by) = active.filter(|_| rotation.is_bridged && root.bridge.is_none()) {
         return step(Rotate::Bridge { root: root.made.id, expected: root.modified, signed_by });
@@ -154,6 +165,13 @@ pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Next 
         return step(Rotate::Activate { root: root.made.id, expected: root.modified, expected_active: active });
     }
     Next { step: None, waits }
+}
+
+/// The log refuses to go back to a root in doubt, and ends the schedule with a rotation of it. Those go on, and [`due`] begins the next one.
+fn can_abandon(state: &State, rotation: &Rotation) -> bool {
+    let is_needed =
+        matches!(rotation.cause, RotationCause::Compromise | RotationCause::Schedule | RotationCause::Expiry);
+    !is_needed && state.tainted(&rotation.former).is_none()
 }
 
 fn step(step: Rotate) -> Next {

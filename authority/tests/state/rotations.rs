@@ -68,6 +68,7 @@ pub(crate) fn planned(state: &State) -> Option<Command> {
         Rotate::Activate { root, expected, expected_active } => {
             Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active }
         }
+        Rotate::Abandon { rotation, .. } => Command::RollBack { rotation },
         Rotate::Finish { rotation, expected } => Command::FinishRotation { rotation, expected },
     })
 }
@@ -390,6 +391,17 @@ fn a_root_that_was_made_while_the_clocks_were_ahead_is_rotated_away_from_by_itse
     let signed = signed_issuer(1, state.index(), START.plus(DAY * 400));
     done(&mut state, Command::RecordIssuer(SignedIssuer { certificate: der("issuer 2"), ..signed }));
     acknowledge(&mut state);
+    let mut set_back = state.clone();
+    while let Some(command) = planned(&set_back) {
+        done(&mut set_back, command);
+    }
+    assert_eq!(
+        (phases(&set_back), set_back.rotation()),
+        (vec![("active", 1)], None),
+        "before its activation it is given up"
+    );
+    let activation = activate(&state, "root 2");
+    done(&mut state, activation);
     while let Some(command) = planned(&state) {
         done(&mut state, command);
     }

@@ -112,6 +112,16 @@ impl RotateTask {
                 log::info!(%root, "leaves are issued under another root");
                 Ok(())
             }
+            Rotate::Abandon { rotation, begins_at } => {
+                propose(&self.replica, Command::RollBack { rotation }).await?;
+                log::warn!(
+                    %rotation,
+                    %begins_at,
+                    "the rotation is given up, and the active root stays: the new one was made while the clocks were ahead, and is not valid \
+                     yet. Begin it again with `carrack ca rotate`"
+                );
+                Ok(())
+            }
             Rotate::Finish { rotation, expected } => {
                 propose(&self.replica, Command::FinishRotation { rotation, expected }).await?;
                 log::info!(%rotation, "the rotation is over: agents renew the leaves under the retired root");

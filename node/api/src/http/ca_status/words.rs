@@ -17,6 +17,7 @@ pub(super) fn phase(state: &State, rotation: &Rotation, next: &Next) -> &'static
         (Some(Rotate::MakeRoot { .. }), _) => "making the root",
         (Some(Rotate::Bridge { .. }), _) => "making the bridge",
         (Some(Rotate::Activate { .. }), _) => "activating",
+        (Some(Rotate::Abandon { .. }), _) => "giving up, its root is not valid yet",
         (_, Some(_)) => "activated, other datacenters follow",
         _ if state.is_halted() => "halted",
         _ if rotation.is_paused => "paused",
