@@ -18,6 +18,7 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     planted::{self, Bug},
     spiffe::Name,
+    time::Timestamp,
 };
 
 /// The longest name of a kind of method, and the longest name for people.
@@ -81,7 +82,8 @@ impl State {
             return Ok(Outcome::Done);
         }
         for accessor in self.acl.logins_of(name) {
-            if self.acl.token(accessor, self.now).is_some_and(|token| method.is_of(token)) {
+            // Also one that seems to have ended: it counts again if the log's time is set back.
+            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.is_of(token)) {
                 self.delete_token(change, accessor)?;
             }
         }

@@ -100,6 +100,16 @@ fn with_a_method_go_its_rules_and_the_tokens_of_its_logins() {
 }
 
 #[test]
+fn a_method_that_is_deleted_while_the_clocks_are_ahead_takes_the_logins_that_seem_to_have_ended() {
+    let (mut state, login) = logged_in(None);
+    let ahead = START.plus(DAY * 400);
+    assert_eq!(propose(&mut state, ahead, Command::SetHalt { halted: false }), Outcome::Done);
+    assert!(state.acl().token(login.accessor, START).is_some(), "a jump of the time deletes nothing");
+    assert_eq!(propose(&mut state, ahead, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
+    assert!(state.acl().token(login.accessor, START).is_none());
+}
+
+#[test]
 fn a_login_s_token_ends_and_holds_where_its_method_says() {
     let (mut state, login) = logged_in(None);
     for wrong in [Token { expires_at: None, ..login.clone() }, Token { is_local: false, ..login.clone() }] {
