@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
-    Outcome,
+    Command, Outcome,
     id::{Digest, Serial},
     issuance::{EMPTY_HEAD, Issuance, link},
     time::Timestamp,
@@ -49,15 +49,19 @@ impl Default for LogIsComplete {
 
 impl Invariant for LogIsComplete {
     fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+        let mut now = applied.before.clock().time_of(applied.commands.stamp).max(applied.before.now());
+        self.latest = self.latest.max(now);
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
+            if let (Command::SetTimeBack { .. }, Outcome::Done) = (&proposal.command, outcome) {
+                now = applied.after.now();
+            }
             if let (Some(leaf), Outcome::Recorded { sequence }) = (proposal.command.leaf(), outcome)
-                && let Err(text) = self.record(applied, leaf, *sequence)
+                && let Err(text) = self.record((applied.index, now), leaf, *sequence)
             {
                 scene.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }
         }
         self.heads.insert(applied.index, (self.head, self.length));
-        self.latest = self.latest.max(applied.after.now());
     }
 
     fn applied(&mut self, scene: &Scene<'_>, applied: &Applied) {
@@ -102,7 +106,7 @@ impl Invariant for LogIsComplete {
 impl LogIsComplete {
     fn record(
         &mut self,
-        applied: &Applied,
+        (index, now): (u64, Timestamp),
         (issuance, names): (&Issuance, &BTreeSet<DnsName>),
         sequence: u64,
     ) -> Result<(), String> {
@@ -119,7 +123,7 @@ impl LogIsComplete {
             return Err(format!("the record {sequence} follows the record {}", self.length));
         }
         self.length = sequence;
-        self.head = link(&self.head, sequence, applied.index, applied.after.now(), issuance, names);
+        self.head = link(&self.head, sequence, index, now, issuance, names);
         let (certificate, not_after) = (issuance.certificate, issuance.not_after);
         self.records.insert(serial, Record { sequence, certificate, not_after });
         Ok(())
