@@ -59,6 +59,8 @@ pub(super) async fn run(mut worker: Worker) {
         let answered = worker.client.call(&host, call).await;
         worker.shared.count_operation("configure", answered.as_ref().is_ok_and(Answer::is_success));
         match answered {
+            // A write that changes nothing leaves the index as it is, so those of unknown outcome may still come.
+            Ok(answer) if answer.is_success() && wanted == found => {}
             Ok(answer) if answer.is_success() => written = Written { last: Some(wanted), pending: Vec::new() },
             // A write whose rotation was taken back leaves what else it changed.
             Ok(answer) if answer.status == 409 && !says(&answer, "was rolled back") => {
