@@ -422,7 +422,9 @@ impl Shared {
 
     /// The log's time of a datacenter: of the newest entry that a running server has applied.
     pub fn log_time(&self, datacenter: usize) -> Option<Timestamp> {
-        self.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.state().state.now())).max()
+        // Not the latest time: a server that lags may not have heard yet that the time was set back.
+        let applied = self.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.state()));
+        applied.max_by_key(|applied| applied.index).map(|applied| applied.state.now())
     }
 
     /// Notes the newest membership that a server of a datacenter knows.

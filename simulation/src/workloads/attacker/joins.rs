@@ -76,10 +76,9 @@ impl Attacker {
         "it has not ended yet".into()
     }
 
-    /// Whether an applied entry is stamped later: every later one is, too, whatever the servers' clocks say.
+    /// Whether the newest applied entry is stamped later, whatever the servers' clocks say.
     fn has_passed(&self, time: &str) -> bool {
-        let contexts = self.worker.shared.servers_of(self.worker.datacenter).filter_map(|server| server.context());
-        let newest = contexts.map(|context| context.replica.state().state.now()).max();
+        let newest = self.worker.shared.log_time(self.worker.datacenter);
         newest.is_some_and(|newest| newest.to_string().get(..TO_THE_SECOND) > time.get(..TO_THE_SECOND))
     }
 
