@@ -190,7 +190,7 @@ impl Invariants {
             Box::new(keys_stay_home::KeysStayHome::new(keys)),
             Box::new(jwt_key_is_published::JwtKeyIsPublished::default()),
             Box::new(secrets_hashed::SecretsHashed::default()),
-            Box::new(renewals_part::RenewalsPart),
+            Box::new(renewals_part::RenewalsPart::default()),
         ];
         let datacenters = (0..shared.scenario.datacenters()).map(|number| Datacenter::new(&shared, number)).collect();
         Self { shared, datacenters, federation, views: BTreeMap::new(), steps: 0 }

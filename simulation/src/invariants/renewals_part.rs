@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use carrack_authority::{Command, time::Timestamp};
+use carrack_authority::{Command, id::Serial, time::Timestamp};
 use carrack_roles::agent::leaf_cache::Listed;
 
 use super::{Invariant, Scene, seen::Applied};
@@ -21,7 +21,11 @@ const ON_ITS_WAY_MAX: Duration = Duration::from_secs(30);
 const LOCKSTEP_MIN: usize = 5;
 
 /// See the module.
-pub(super) struct RenewalsPart;
+#[derive(Default)]
+pub(super) struct RenewalsPart {
+    /// For how long the world had slept at the last step.
+    skipped: Duration,
+}
 
 impl Invariant for RenewalsPart {
     fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
@@ -29,6 +33,23 @@ impl Invariant for RenewalsPart {
             if let Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. } = &proposal.command
             {
                 scene.shared.book().recorded_at.entry(issuance.serial).or_insert_with(|| scene.shared.clock.now());
+            }
+        }
+    }
+
+    /// A leaf that is on its way when the world falls asleep comes as late as one that is recorded afterwards.
+    fn stepped(&mut self, scene: &Scene<'_>) {
+        let clock = &scene.shared.clock;
+        let slept = clock.skipped() - std::mem::replace(&mut self.skipped, clock.skipped());
+        if slept.is_zero() {
+            return;
+        }
+        let kept = scene.shared.agents.values().filter_map(|agent| agent.knows()).flat_map(|it| it.leaves.list());
+        let kept: BTreeSet<Serial> = kept.map(|listed| listed.leaf.serial).collect();
+        let fell_asleep = clock.now().minus(slept);
+        for (serial, at) in &mut scene.shared.book().recorded_at {
+            if (fell_asleep.minus(ON_ITS_WAY_MAX)..=fell_asleep).contains(at) && !kept.contains(serial) {
+                *at = at.plus(slept);
             }
         }
     }
