@@ -64,12 +64,10 @@ fn check(scene: &Scene<'_>, leaf: &Leaf) {
     if leaf.not_after < now || begins.is_ok_and(|begins| begins > now) {
         return;
     }
-    let issuer = leaf.chain.first().and_then(|der| CertificateFacts::read(der.as_bytes()).ok());
-    let root = issuer.and_then(|issuer| issuer.authority_key_id);
-    // A server that is cut off does not have a root that came without a bridge, and agents leave it.
+    // A server that is cut off or refused does not have a root that came without a bridge, or two rotations later. Agents leave it.
     let has_heard = |host: &str, view: &View| {
         let (at, revision) = (scene.shared.servers[host].datacenter, Revision(view.applied));
-        !root.is_some_and(|root| scene.shared.book().generations.is_unknown(at, revision, &root))
+        !scene.shared.book().generations.is_too_old_for(at, revision, &leaf.chain)
     };
     let views = scene.views.iter().filter(|(host, view)| has_heard(host, view));
     let bundles: Vec<_> = views.map(|(host, view)| (host, view.state.roots(Ca::Mesh).bundle())).collect();

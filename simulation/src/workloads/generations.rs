@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     State,
     id::{KeyId, Revision},
+    key::Der,
     root::Ca,
     rotation::{Rotation, RotationCause},
     time::Timestamp,
+    x509::CertificateFacts,
 };
 
 use crate::world::PRIMARY;
@@ -63,9 +65,16 @@ impl Generations {
         self.former.entry(active).or_insert(former);
     }
 
+    /// [`Self::is_too_old`] for the leaf that is served with this chain.
+    pub(crate) fn is_too_old_for(&self, datacenter: usize, revision: Revision, chain: &[Der]) -> bool {
+        let signer = |place: usize| CertificateFacts::read(chain.get(place)?.as_bytes()).ok()?.authority_key_id;
+        // Above the issuer comes the bridge, if there is one.
+        signer(0).is_some_and(|root| self.is_too_old(datacenter, revision, &root, signer(1).as_ref()))
+    }
+
     /// Whether a bundle of this revision of a datacenter is from before the root above a leaf, and from before the one that signed the
     /// bridge to it, or, where none is served, from before the one that was active before it.
-    pub(crate) fn is_too_old(
+    fn is_too_old(
         &self,
         datacenter: usize,
         revision: Revision,

@@ -158,14 +158,7 @@ impl Holding {
 
     /// Whether the other's leaf is two rotations newer than the bundle here.
     fn is_too_old_for(&self, other: &Self, book: &Book) -> bool {
-        let signer = |place: usize| {
-            let facts = other.leaf.chain.get(place).and_then(|der| CertificateFacts::read(der.as_bytes()).ok());
-            facts.and_then(|facts| facts.authority_key_id)
-        };
-        // Above the issuer comes the bridge, if there is one.
-        let (root, bridged_from) = (signer(0), signer(1));
-        let (datacenter, revision) = (self.bundle.datacenter, self.bundle.revision);
-        root.is_some_and(|root| book.generations.is_too_old(datacenter, revision, &root, bridged_from.as_ref()))
+        book.generations.is_too_old_for(self.bundle.datacenter, self.bundle.revision, &other.leaf.chain)
     }
 
     /// The service, without what is the same in every identity.
