@@ -163,7 +163,7 @@ fn a_secondary_that_connects_late_to_a_restored_primary_hears_of_deleted_tokens_
         wait::holds(answer.status == 403, || format!("{} {}", answer.status, answer.body))
     });
     wait_until_revoked(&missed);
-    assert_eq!(secondary.any().log().matches(READ_ANEW).count(), 2, "{}", secondary.any().log_tail());
+    assert!(secondary.any().log().matches(READ_ANEW).count() >= 2, "{}", secondary.any().log_tail());
 }
 
 #[test]

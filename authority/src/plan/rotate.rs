@@ -152,8 +152,7 @@ pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Next 
     if root.phase == RootPhase::Active {
         return flip(state, now, rotation, root);
     }
-    // By the log's time, which goes back only on an operator's word: clocks that are behind for a moment end no rotation.
-    if root.made.not_before > now && state.supports(CLOCKS) && can_abandon(state, rotation) {
+    if state.is_rotation_to_future_root(now) {
         return step(Rotate::Abandon { rotation: rotation.id, begins_at: root.made.not_before });
     }
     let active = state.roots(Ca::Mesh).active().map(|active| active.made.id);
@@ -165,13 +164,6 @@ pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Next 
         return step(Rotate::Activate { root: root.made.id, expected: root.modified, expected_active: active });
     }
     Next { step: None, waits }
-}
-
-/// The log refuses to go back to a root in doubt, and ends the schedule with a rotation of it. Those go on, and [`due`] begins the next one.
-fn can_abandon(state: &State, rotation: &Rotation) -> bool {
-    let is_needed =
-        matches!(rotation.cause, RotationCause::Compromise | RotationCause::Schedule | RotationCause::Expiry);
-    !is_needed && state.tainted(&rotation.former).is_none()
 }
 
 fn step(step: Rotate) -> Next {

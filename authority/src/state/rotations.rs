@@ -15,9 +15,18 @@ use crate::{
         ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, Rotation, RotationCause, RotationControl, RotationEnd,
         RotationRequest, TaintedRoot, WantedRoot,
     },
+    time::Timestamp,
 };
 
 impl State {
+    /// Whether the rotation under way is about to activate a root that has not begun by the log's time `now`. That time goes back only on
+    /// an operator's word: clocks that are behind for a moment do not count.
+    pub fn is_rotation_to_future_root(&self, now: Timestamp) -> bool {
+        let root = self.rotation.as_ref().and_then(|rotation| self.mesh.find(&rotation.root?));
+        self.supports(CLOCKS)
+            && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.made.not_before > now)
+    }
+
     /// The rotation under way.
     pub const fn rotation(&self) -> Option<&Arc<Rotation>> {
         self.rotation.as_ref()
@@ -272,6 +281,11 @@ impl State {
         if rotation.id != seen {
             let what = format!("the rotation under way, which is {}", rotation.id);
             return Err(Rejection::Conflict { what, expected: seen, found: rotation.id });
+        }
+        // It cannot end well, so it goes whatever its cause. A schedule or a compromise that began it stays, and begins the next one.
+        if self.is_rotation_to_future_root(change.now) {
+            self.abandon(change, &rotation);
+            return Ok(Outcome::Done);
         }
         self.check_can_come_back(&rotation)?;
         if rotation.activated_at.is_some() {

@@ -74,13 +74,7 @@ impl Generations {
 
     /// Whether a bundle of this revision of a datacenter is from before the root above a leaf, and from before the one that signed the
     /// bridge to it, or, where none is served, from before the one that was active before it.
-    fn is_too_old(
-        &self,
-        datacenter: usize,
-        revision: Revision,
-        root: &KeyId,
-        bridged_from: Option<&KeyId>,
-    ) -> bool {
+    fn is_too_old(&self, datacenter: usize, revision: Revision, root: &KeyId, bridged_from: Option<&KeyId>) -> bool {
         let is_before = |root: &KeyId| self.published.get(&(datacenter, *root)).is_some_and(|it| revision < *it);
         self.is_unknown(datacenter, revision, root)
             || (is_before(root) && bridged_from.or_else(|| self.former.get(root)).is_some_and(is_before))

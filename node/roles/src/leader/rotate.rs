@@ -118,7 +118,8 @@ impl RotateTask {
                     %rotation,
                     %begins_at,
                     "the rotation is given up, and the active root stays: the new one was made while the clocks were ahead, and is not valid \
-                     yet. Begin it again with `carrack ca rotate`"
+                     yet. After a compromise or by the schedule, the next one begins by itself; otherwise repeat the `carrack ca rotate` or \
+                     `carrack ca config` that began this one"
                 );
                 Ok(())
             }
