@@ -519,8 +519,14 @@ fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate:
     let csr = VerifiedIssuerCsr::verify(request.request.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| format!("the own request cannot be read: {error}"))?;
     let root = CertificateFacts::read(request.root.made.certificate.as_bytes()).map_err(|error| wrong(&error))?;
-    let facts = check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, log_time)
-        .map_err(|error| wrong(&error))?;
+    let check = |at| check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, at);
+    let facts = check(log_time).map_err(|error| match check(state.clock().by_clocks(log_time)) {
+        Ok(_) => format!(
+            "{}. It is valid by the servers' clocks, and the log's time is ahead of those: run `carrack clock set-back` in this datacenter",
+            wrong(&error)
+        ),
+        Err(_) => wrong(&error),
+    })?;
     Ok(SignedIssuer {
         node: request.member.node,
         expected: request.request.revision,

@@ -439,7 +439,11 @@ impl Operator {
             measured.is_some_and(|measured| (measured == 0) == (clock["AheadSeconds"] == 0))
         };
         let clock = self.until_answered(datacenter, deadline, "GET", path, None, knows).await?.json();
-        if clock["AheadSeconds"] == 0 || (clock["IsIssuingStopped"] == false && self.random.random_ratio(1, 2)) {
+        // A secondary says so, too, when the primary's issuers have ended by its log's time as they come, or nearly.
+        let ahead = Duration::from_secs(clock["AheadSeconds"].as_u64().unwrap_or_default());
+        let has_no_issuers = datacenter != PRIMARY && ahead > self.shared.scenario.ca.intermediate_ttl.mul_f64(0.9);
+        if ahead.is_zero() || (clock["IsIssuingStopped"] == false && !has_no_issuers && self.random.random_ratio(1, 2))
+        {
             return Ok(());
         }
         let path = &format!("{path}/set-back");
