@@ -45,7 +45,11 @@ impl Invariant for RenewalsPart {
             return;
         }
         let kept = scene.shared.agents.values().filter_map(|agent| agent.knows()).flat_map(|it| it.leaves.list());
-        let kept: BTreeSet<Serial> = kept.map(|listed| listed.leaf.serial).collect();
+        // One that has come in this very step is kept already, and planned by what is left of it.
+        let came_before = |it: &Listed| {
+            WINDOW.contains(&part(it.leaf.not_before..it.leaf.not_after, it.renew_at, None, Duration::ZERO))
+        };
+        let kept: BTreeSet<Serial> = kept.filter(came_before).map(|listed| listed.leaf.serial).collect();
         let fell_asleep = clock.now().minus(slept);
         for (serial, at) in &mut scene.shared.book().recorded_at {
             if (fell_asleep.minus(ON_ITS_WAY_MAX)..=fell_asleep).contains(at) && !kept.contains(serial) {
