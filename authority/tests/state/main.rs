@@ -11,6 +11,7 @@ mod cost;
 mod federation;
 mod followed_intentions;
 mod following;
+mod future_roots;
 mod intentions;
 mod letter_case;
 mod logins;

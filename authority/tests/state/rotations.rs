@@ -376,25 +376,6 @@ fn the_hours_by_which_a_root_begins_earlier_than_it_was_made_do_not_count_toward
 }
 
 #[test]
-fn a_rotation_to_a_root_that_has_not_begun_is_given_up_whatever_began_it_and_the_schedule_stays() {
-    for cause in [rotation_from("root 1").cause, RotationCause::Schedule, RotationCause::Compromise] {
-        let mut state = issuing();
-        raise(&mut state);
-        done(&mut state, Command::SetRotationPeriod { period: Some(DAY * 90) });
-        let request = RotationRequest { cause, is_bridged: false, ..rotation_from("root 1") };
-        done(&mut state, Command::StartRotation(Box::new(request)));
-        let mut publish = publish_rotation_root(&state, "root 2");
-        let Command::PublishRotationRoot { root, .. } = &mut publish else { panic!("it publishes") };
-        root.not_before = START.plus(DAY * 400);
-        done(&mut state, publish);
-        let give_up = planned(&state).unwrap();
-        done(&mut state, give_up);
-        assert_eq!((phases(&state), state.rotation()), (vec![("active", 1)], None), "{cause:?}");
-        assert_eq!(state.rotation_period(), Some(DAY * 90), "{cause:?}");
-    }
-}
-
-#[test]
 fn a_root_that_was_made_while_the_clocks_were_ahead_is_rotated_away_from_by_itself() {
     let mut state = issuing();
     raise(&mut state);
