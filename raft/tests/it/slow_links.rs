@@ -23,6 +23,8 @@ use crate::{
 const SILENCE: Duration = Duration::from_secs(4);
 /// The snapshot takes three times as long.
 const BYTES_PER_SECOND: u64 = 256 << 10;
+/// The link carries about 1,000 entries a second: nobody catches up with more, and an optimised build writes more.
+const BETWEEN_WRITES: Duration = Duration::from_millis(2);
 
 /// A server whose log no longer reaches back to its beginning, and a second one behind a slow link.
 async fn cluster_with_a_slow_link() -> (Cluster, Rate) {
@@ -67,6 +69,7 @@ async fn a_follower_behind_a_slow_link_catches_up_while_others_go_on_writing() {
         while !until.load(Ordering::Relaxed) {
             halted = !halted;
             writer.propose(Command::SetHalt { halted }, soon()).await.unwrap();
+            sleep(BETWEEN_WRITES).await;
         }
     });
     let mut sent = BTreeSet::new();
