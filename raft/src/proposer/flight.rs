@@ -41,7 +41,7 @@ impl Flight {
 
     /// Every command was decided in one entry.
     pub(super) fn decided(mut self, index: u64, outcomes: Vec<Outcome>) {
-        debug_assert_eq!(outcomes.len(), self.pending.len(), "apply answers each proposal");
+        assert_eq!(outcomes.len(), self.pending.len(), "apply answers each proposal");
         for (pending, outcome) in std::mem::take(&mut self.pending).into_iter().zip(outcomes) {
             pending.finish(Ok(Proposed { index, outcome }));
         }
