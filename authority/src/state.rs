@@ -492,6 +492,8 @@ impl State {
 
     /// The entry that changed a table last. A token's and an agent's own revision is in its record; destinations without intentions
     /// share one.
+    // Inlined into itself and into an unrolled loop, it became 155 KB of code.
+    #[inline(never)]
     pub fn modified(&self, key: &WatchKey) -> Revision {
         match key {
             WatchKey::Token(accessor) => {
