@@ -45,7 +45,8 @@ impl Python {
         succeeded("python3 -m venv (Debian: apt install python3-venv)", made?)?;
         let requirements = directory.join("requirements.txt");
         fs::write(&requirements, REQUIREMENTS)?;
-        let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--requirement"];
+        // Compiling all of Ansible's modules takes longer than its test.
+        let pip = ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check", "--requirement"];
         let installed = Command::new(&self.executable).args(pip).arg(&requirements).output();
         succeeded("pip install of the foreign clients", installed?).map(|_| ())
     }

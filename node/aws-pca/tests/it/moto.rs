@@ -60,7 +60,7 @@ fn installed() -> PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("moto");
     if !directory.join("bin/moto_server").exists() {
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory));
-        run(Command::new(directory.join("bin/pip")).args(["install", "--quiet", REQUIREMENT]));
+        run(Command::new(directory.join("bin/pip")).args(["install", "--quiet", "--no-compile", REQUIREMENT]));
     }
     directory
 }
