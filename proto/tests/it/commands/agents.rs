@@ -13,7 +13,7 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-use crate::name;
+use super::name;
 
 fn agent_token() -> AgentToken {
     let (secret, node, created) = (Digest([169; 32]), name("n1"), Revision(170));

@@ -17,7 +17,7 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-use crate::{config, der, name, new_root};
+use super::{config, der, name, new_root};
 
 const CAUSES: [RotationCause; 8] = [
     RotationCause::Operator,
@@ -91,7 +91,7 @@ pub(crate) fn commands() -> Vec<Command> {
     let controls = [RotationControl::Pause, RotationControl::Resume, RotationControl::Force];
     commands.extend(controls.map(|control| Command::ControlRotation { rotation, control }));
     let trust_domain = "example.org".parse().unwrap();
-    let ca = CaTable { trust_domain, config: config(), roots: vec![crate::root()], activation: 226 };
+    let ca = CaTable { trust_domain, config: config(), roots: vec![super::root()], activation: 226 };
     let change = Change::CaAndSwitches(Box::new(ca), Switches { is_halted: true, tainted: vec![tainted()] });
     let (primary, table, at) = (Uuid::from_u128(227), Table::Ca, Cursor::default());
     let followed = Followed { primary, table, from: at, to: at, change, is_all: true };

@@ -15,7 +15,7 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-use crate::name;
+use super::name;
 
 fn jwt() -> JwtRequirement {
     let claims = vec![ClaimTest { path: vec!["realm".into(), "roles".into()], value: "admin".into() }];

@@ -1,0 +1,6 @@
+//! The wire and the store, seen from outside of the crate.
+
+mod commands;
+mod state_digest;
+mod stored;
+mod wan;
