@@ -5,6 +5,7 @@ mod tidy {
     pub(crate) mod advisories;
     pub(crate) mod arrows;
     pub(crate) mod attributes;
+    pub(crate) mod compiler;
     pub(crate) mod features;
     pub(crate) mod files;
     pub(crate) mod links;
@@ -13,7 +14,7 @@ mod tidy {
     pub(crate) mod stored;
 }
 
-use tidy::{advisories, arrows, attributes, features, files, links, names, stored};
+use tidy::{advisories, arrows, attributes, compiler, features, files, links, names, stored};
 
 #[track_caller]
 fn expect_none(violations: &[String]) {
@@ -33,6 +34,16 @@ fn the_pure_crate_has_only_the_dependencies_of_its_list() {
 #[test]
 fn no_dependency_is_built_twice() {
     expect_none(&features::built_twice());
+}
+
+#[test]
+fn optimised_libraries_keep_their_overflow_checks_and_tests_are_compiled_as_ever() {
+    let of_library = compiler::arguments("carrack-raft", "carrack_raft", &["lib.rs"]);
+    for flag in ["lib.rs", "-Copt-level=2", "-Coverflow-checks=on"] {
+        assert!(of_library.iter().any(|argument| argument == flag), "{flag} is not in {of_library:?}");
+    }
+    assert_eq!(compiler::arguments("carrack-raft", "carrack_raft", &["lib.rs", "--test"]), ["lib.rs", "--test"]);
+    assert_eq!(compiler::arguments("carrack-proto", "build_script_build", &["build.rs"]), ["build.rs"]);
 }
 
 #[test]

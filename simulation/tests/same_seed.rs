@@ -16,7 +16,7 @@ fn report(arguments: &[&str]) -> Value {
 
 #[test]
 fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another() {
-    // Seeds of small worlds: this test runs unoptimised.
+    // Seeds of small worlds: outside of CI this test runs unoptimised.
     let (one, again, other) = (report(&["7"]), report(&["7"]), report(&["10"]));
     assert_eq!(one["violations"], serde_json::json!([]));
     assert!(one["events"].as_u64() > Some(100), "{one}");
