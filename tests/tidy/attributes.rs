@@ -2,7 +2,7 @@
 
 use super::scan::{Token, tokens};
 
-/// Skipped tests, unfinished code, `allow` and `expect` without a reason in a source text.
+/// Skipped tests, unfinished code, debug assertions, `allow` and `expect` without a reason in a source text.
 pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
     let tokens = tokens(source);
     let mut violations = Vec::new();
@@ -17,6 +17,9 @@ pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
 fn complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
     match texts(tokens).as_slice() {
         ["todo" | "unimplemented", "!", ..] => Some("finish it, or leave it out"),
+        ["debug_assert" | "debug_assert_eq" | "debug_assert_ne", "!", ..] => {
+            Some("use `assert!` or a test: CI and the simulator build our libraries without debug assertions")
+        }
         ["#", "[", ..] | ["#", "!", "[", ..] => attribute_complaint(tokens),
         _ => None,
     }
@@ -70,6 +73,7 @@ mod tests {
             "#[cfg_attr(feature = \"a\", ignore)] fn a() {}",
             "fn a() { todo!() }",
             "fn a() { unimplemented!(\"b\") }",
+            "fn a() { debug_assert_eq!(1, 1) }",
             "#[allow(dead_code)] fn a() {}",
             "#![allow(missing_docs)]",
             "#[cfg_attr(test, allow(unused))] fn a() {}",
