@@ -73,7 +73,7 @@ mod tests {
             "#[cfg_attr(feature = \"a\", ignore)] fn a() {}",
             "fn a() { todo!() }",
             "fn a() { unimplemented!(\"b\") }",
-            "fn a() { debug_assert_eq!(1, 1) }",
+            "fn a() { debug_assert_eq!(b, c) }",
             "#[allow(dead_code)] fn a() {}",
             "#![allow(missing_docs)]",
             "#[cfg_attr(test, allow(unused))] fn a() {}",
