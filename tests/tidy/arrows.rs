@@ -34,8 +34,9 @@ const FEATURES: &str = "carrack-features";
 /// What `authority` may use: nothing with a clock, randomness, IO or an async runtime, and no parser but that of
 /// the regular expressions in intentions, which `apply` never runs.
 /// Its tests parse what it builds, and sign with `aws-lc-rs`.
-const PURE: [&str; 18] = [
+const PURE: [&str; 19] = [
     "aws-lc-rs (dev)",
+    "base64",
     "carrack-features (dev)",
     "expect-test (dev)",
     "hcl-rs (dev)",

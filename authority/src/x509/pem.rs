@@ -1,6 +1,6 @@
 //! PEM (RFC 7468, strict on output, lenient about white space on input): blocks end in a newline, inputs are bounded.
 
-use std::fmt::Write as _;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 use crate::key::Der;
 
@@ -10,7 +10,8 @@ pub const PEM_BYTES_MAX: usize = 256 * 1024;
 pub const PEM_BLOCKS_MAX: usize = 128;
 /// Characters of base64 in a line (RFC 7468 section 2).
 const LINE_CHARACTERS: usize = 64;
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+/// The first and the last line of a block without their labels, and the end of a line that is not full.
+const FRAME_BYTES: usize = 33;
 
 /// The label of a certificate.
 pub const CERTIFICATE: &str = "CERTIFICATE";
@@ -82,13 +83,13 @@ const LABEL_BYTES_MAX: usize = 32;
 
 /// Writes one block, with a newline at its end.
 pub fn encode(label: &str, der: &Der) -> String {
-    let body = encode_base64(der.as_bytes());
-    let mut text = format!("-----BEGIN {label}-----\n");
+    let body = BASE64_STANDARD.encode(der.as_bytes());
+    let mut text = String::with_capacity(body.len() + body.len() / LINE_CHARACTERS + 2 * label.len() + FRAME_BYTES);
+    text.extend(["-----BEGIN ", label, "-----\n"]);
     for line in body.as_bytes().chunks(LINE_CHARACTERS) {
-        let line = std::str::from_utf8(line).expect("base64 is ASCII");
-        writeln!(text, "{line}").expect("a string takes every write");
+        text.extend([std::str::from_utf8(line).expect("base64 is ASCII"), "\n"]);
     }
-    writeln!(text, "-----END {label}-----").expect("a string takes every write");
+    text.extend(["-----END ", label, "-----\n"]);
     text
 }
 
@@ -165,52 +166,9 @@ fn boundary(line: &str) -> Option<(&str, &str)> {
     line.strip_prefix("-----")?.strip_suffix("-----")?.split_once(' ')
 }
 
-fn encode_base64(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let bits = group.iter().enumerate().fold(0_u32, |bits, (at, byte)| bits | u32::from(*byte) << (16 - 8 * at));
-        for at in 0..4 {
-            let index = usize::try_from(bits >> (18 - 6 * at) & 0x3f).expect("six bits fit");
-            text.push(if at <= group.len() { char::from(ALPHABET[index]) } else { '=' });
-        }
-    }
-    text
-}
-
 /// Strict base64 (RFC 4648 section 3.5): padded, and no bits left over.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let text = text.as_bytes();
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
-    let groups = text.len() / 4;
-    for (number, group) in text.chunks(4).enumerate() {
-        let padding = group.iter().rev().take_while(|character| **character == b'=').count();
-        if group.len() != 4 || padding > 2 || (padding > 0 && number + 1 != groups) {
-            return None;
-        }
-        let mut bits = 0_u32;
-        for character in &group[..4 - padding] {
-            bits = bits << 6 | u32::from(value_of(*character)?);
-        }
-        bits <<= 6 * padding;
-        let [_, decoded @ ..] = bits.to_be_bytes();
-        let (kept, dropped) = decoded.split_at(3 - padding);
-        if dropped.iter().any(|byte| *byte != 0) {
-            return None;
-        }
-        bytes.extend_from_slice(kept);
-    }
-    Some(bytes)
-}
-
-const fn value_of(character: u8) -> Option<u8> {
-    match character {
-        b'A'..=b'Z' => Some(character - b'A'),
-        b'a'..=b'z' => Some(character - b'a' + 26),
-        b'0'..=b'9' => Some(character - b'0' + 52),
-        b'+' => Some(62),
-        b'/' => Some(63),
-        _ => None,
-    }
+    BASE64_STANDARD.decode(text).ok()
 }
 
 #[cfg(test)]
@@ -248,7 +206,7 @@ mod tests {
             ("foobar", "Zm9vYmFy"),
         ];
         for (plain, encoded) in vectors {
-            assert_eq!(encode_base64(plain.as_bytes()), encoded);
+            assert_eq!(encode("X", &plain.as_bytes().to_vec().into()).lines().nth(1), Some(encoded));
             assert_eq!(decode_base64(encoded).as_deref(), Some(plain.as_bytes()));
         }
         for bad in ["Zg", "Zg=", "Z===", "Zh==", "Zg==Zg==", "Zm9", "Zm8*", "===="] {
