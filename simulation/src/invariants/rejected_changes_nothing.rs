@@ -2,7 +2,6 @@
 //! entry without proposals leads (time moves on, what has ended goes).
 
 use carrack_authority::{Entry, Outcome, State};
-use carrack_proto::stored::state_digest;
 
 use super::{Invariant, Scene, seen::Applied};
 
@@ -35,7 +34,7 @@ impl Invariant for RejectedChangesNothing {
 fn is_unchanged(applied: &Applied) -> bool {
     let mut expected: State = applied.before.clone();
     expected.apply(applied.index, &Entry { stamp: applied.commands.stamp, proposals: Vec::new() });
-    state_digest(&expected).ok() == state_digest(&applied.after).ok()
+    expected.to_records().eq(applied.after.to_records())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Servers that have applied the same entries have the same state, whatever way they came there (Raft thesis, section 2.1: state
-//! machine replication). Compared by the digest of all records at every so many entries, after each snapshot, and at the end.
+//! machine replication). Compared by all records at every so many entries, after each snapshot, and at the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{State, id::Digest};
 use carrack_proto::stored::state_digest;
@@ -23,18 +23,28 @@ const STATES_KEPT: usize = 4096;
 pub(super) struct SameIndexSameState {
     /// Every so many entries.
     every: u64,
-    digests: BTreeMap<u64, Digest>,
     states: BTreeMap<u64, State>,
+    /// Those of `states` that a server was compared with: they leave a digest when they go.
+    compared: BTreeSet<u64>,
+    digests: BTreeMap<u64, Digest>,
 }
 
 impl SameIndexSameState {
     /// Compares at the entries that the seed decides.
     pub(super) fn new(seed: Seed) -> Self {
         let every = seed.stream("compared states").random_range(40..=160);
-        Self { every, digests: BTreeMap::new(), states: BTreeMap::new() }
+        Self { every, states: BTreeMap::new(), compared: BTreeSet::new(), digests: BTreeMap::new() }
     }
 
     fn compare(&mut self, scene: &Scene<'_>, host: &str, index: u64, state: &State) {
+        if self.states.get(&index).is_some_and(|kept| kept.to_records().eq(state.to_records())) {
+            self.compared.insert(index);
+        } else {
+            self.compare_digest(scene, host, index, state);
+        }
+    }
+
+    fn compare_digest(&mut self, scene: &Scene<'_>, host: &str, index: u64, state: &State) {
         let Ok(found) = state_digest(state) else {
             return scene.shared.violate(NAME, format!("the state of {host} at {index} cannot be encoded"));
         };
@@ -49,10 +59,13 @@ impl SameIndexSameState {
 }
 
 impl Invariant for SameIndexSameState {
-    fn decided(&mut self, _scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
         self.states.insert(applied.index, applied.after.clone());
-        if self.states.len() > STATES_KEPT {
-            self.states.pop_first();
+        if self.states.len() > STATES_KEPT
+            && let Some((index, state)) = self.states.pop_first()
+            && self.compared.remove(&index)
+        {
+            self.compare_digest(scene, "the first server to apply it", index, &state);
         }
     }
 
@@ -80,7 +93,7 @@ impl Invariant for SameIndexSameState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, stamped};
+    use crate::invariants::testing::{Trial, applied, stamped};
 
     fn compare(one: &State, other: &State) -> Trial {
         let (trial, mut invariant) = (Trial::new(), SameIndexSameState::new(Seed(1)));
@@ -96,5 +109,25 @@ mod tests {
         compare(&stamped(7, 5), &stamped(7, 5)).expect_good();
         compare(&stamped(7, 5), &stamped(8, 6)).expect_good();
         compare(&stamped(7, 5), &stamped(7, 6)).expect_broken(NAME);
+    }
+
+    /// One server decides entry 7 and is compared, `later` entries follow, and then another server has `other` at 7.
+    fn compare_late(later: usize, other: State) -> Trial {
+        let (trial, mut invariant) = (Trial::new(), SameIndexSameState::new(Seed(1)));
+        invariant.every = 7;
+        let first = Applied { after: stamped(7, 5), ..applied("a", 7, &[], &[]) };
+        invariant.decided(&trial.scene(), &first);
+        invariant.applied(&trial.scene(), &first);
+        (8..).take(later).for_each(|index| invariant.decided(&trial.scene(), &applied("a", index, &[], &[])));
+        invariant.applied(&trial.scene(), &Applied { after: other, ..applied("b", 7, &[], &[]) });
+        trial
+    }
+
+    #[test]
+    fn a_late_server_is_compared_whether_the_state_is_still_kept_or_not() {
+        for later in [0, STATES_KEPT] {
+            compare_late(later, stamped(7, 5)).expect_good();
+            compare_late(later, stamped(7, 6)).expect_broken(NAME);
+        }
     }
 }
