@@ -170,6 +170,7 @@ impl Index {
         self.anchors.range((word, 0, Form::Raw, 0)..).take_while(move |anchor| anchor.0 == word)
     }
 
+    #[inline]
     fn may_have(&self, word: u64) -> bool {
         let bit = filter_bit(word);
         self.filter[bit / 64] >> (bit % 64) & 1 == 1

@@ -137,7 +137,7 @@ pub(super) fn follower(node: u64, term: u64, last: u64) -> View {
         is_joint: false,
         log_bytes_in_memory: 0,
         watchers: 0,
-        state: State::default(),
+        state: Arc::default(),
     }
 }
 

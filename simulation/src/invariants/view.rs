@@ -38,8 +38,8 @@ pub struct View {
     pub log_bytes_in_memory: usize,
     /// The readers that wait for a change.
     pub watchers: usize,
-    /// Its state.
-    pub state: State,
+    /// Its state. Shared: a view is kept in four places, and a state has a hundred tables to clone.
+    pub state: Arc<State>,
 }
 
 impl View {
@@ -62,7 +62,7 @@ impl View {
             is_joint: leadership.membership.is_joint,
             log_bytes_in_memory: status.log_bytes_in_memory,
             watchers: status.watchers,
-            state: replica.state().state.clone(),
+            state: Arc::new(replica.state().state.clone()),
         }
     }
 
