@@ -47,6 +47,20 @@ fn optimised_libraries_keep_their_overflow_checks_and_tests_are_compiled_as_ever
 }
 
 #[test]
+fn quicken_says_what_is_wrong_before_it_builds_for_twenty_minutes() {
+    let cases = [
+        ("--seeds", None, 2, "takes `--thorough` or no argument, not `--seeds`"),
+        ("--thorough", None, 1, "absent-profdata is missing"),
+        ("--thorough", Some("-g"), 1, "RUSTFLAGS is set"),
+    ];
+    for (argument, rustflags, code, text) in cases {
+        let (ended, said) = compiler::quicken_without_llvm(argument, rustflags);
+        assert_eq!(ended, Some(code), "{said}");
+        assert!(said.contains(text) && said.lines().count() == 1, "{said}");
+    }
+}
+
+#[test]
 fn only_the_simulator_turns_on_bugs_on_purpose() {
     let planters = arrows::planters();
     assert!(arrows::is_planted_by_the_simulator_alone(&planters), "{planters:?}");

@@ -1,4 +1,4 @@
-//! What `simulation/optimised` adds to the arguments of the compiler.
+//! What the scripts that build the simulator do before they call the compiler.
 
 use std::process::Command;
 
@@ -11,4 +11,14 @@ pub(crate) fn arguments(package: &str, name: &str, given: &[&str]) -> Vec<String
     let output = wrapper.output().expect("the script can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect()
+}
+
+/// The exit code and the message of `simulation/quicken` on a machine without LLVM's tools, where nothing was built yet.
+pub(crate) fn quicken_without_llvm(argument: &str, rustflags: Option<&str>) -> (Option<i32>, String) {
+    let target = tempfile::tempdir().expect("a directory can be made");
+    let mut quicken = Command::new(root().join("simulation/quicken"));
+    quicken.arg(argument).env("CARGO_TARGET_DIR", target.path()).env("LLVM_PROFDATA", "absent-profdata");
+    quicken.env_remove("RUSTFLAGS").envs(rustflags.map(|flags| ("RUSTFLAGS", flags)));
+    let output = quicken.output().expect("the script can be started");
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
