@@ -84,8 +84,9 @@ impl Invariant for SameIndexSameState {
     }
 
     fn finished(&mut self, scene: &Scene<'_>) {
+        // By digests, so that each world also shows that its last states can be encoded.
         for (host, view) in scene.views {
-            self.compare(scene, host, view.state.index(), &view.state);
+            self.compare_digest(scene, host, view.state.index(), &view.state);
         }
     }
 }

@@ -38,7 +38,7 @@ pub struct View {
     pub log_bytes_in_memory: usize,
     /// The readers that wait for a change.
     pub watchers: usize,
-    /// Its state. Shared: a view is kept in four places, and a state has a hundred tables to clone.
+    /// Its state. Shared: a view is kept in three places, and a state has many tables to clone.
     pub state: Arc<State>,
 }
 
