@@ -47,7 +47,7 @@ fn optimised_libraries_keep_their_overflow_checks_and_tests_are_compiled_as_ever
 }
 
 #[test]
-fn quicken_says_what_is_wrong_before_it_builds_for_twenty_minutes() {
+fn quicken_refuses_before_it_builds_when_no_build_could_come_of_it() {
     let cases = [
         ("--seeds", None, 2, "takes `--thorough` or no argument, not `--seeds`"),
         ("--thorough", None, 1, "absent-profdata is missing"),
