@@ -49,6 +49,18 @@ fn wait_until_over(cluster: &Cluster, id: u64) -> String {
     })
 }
 
+/// Waits until a rotation because of a compromised server has finished, and answers its id. The leader begins it by itself, and it can be
+/// over in half a second: an answer of `ca revoke` names it only while it runs.
+#[track_caller]
+fn wait_until_led_away(cluster: &Cluster) -> u64 {
+    wait::until("a finished rotation because of the server", || {
+        let status = status(cluster.any(), &cluster.token)?;
+        let last = &status["LastRotation"];
+        let is_finished = last["Cause"] == "a server is compromised" && last["Phase"] == "finished";
+        last["ID"].as_u64().filter(|_| is_finished).ok_or_else(|| status.to_string())
+    })
+}
+
 /// Waits until the rotation waits for something that is called so.
 #[track_caller]
 fn wait_for_wait(cluster: &Cluster, what: &str) {
@@ -174,14 +186,14 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
         let said = cluster.any().command(&cluster.token, &arguments).run();
         wait::holds(!said.errors.contains("is not removed yet"), || said.errors.clone()).map(|()| said.expect_json())
     });
-    let id = revoked["Rotation"].as_u64().unwrap_or_else(|| panic!("a rotation begins: {revoked}"));
     let members = carrack(&cluster, &["members", "list", "--format", "json"]);
     assert!(members.as_array().is_some_and(|all| all.iter().all(|it| it["NodeName"] != "b")), "{members}");
     let issuers = carrack(&cluster, &["ca", "revoked", "--format", "json"]);
     // With the root that was above it, the record goes: on a busy machine that may have been before the question.
     let is_over = roots(&client, ROOTS).iter().all(|(_, root)| root != former);
     assert!(issuers[0]["Reason"] == "stolen" || is_over, "{issuers}");
-    assert_eq!(wait_until_over(&cluster, id), "finished");
+    let id = wait_until_led_away(&cluster);
+    assert!(revoked["Rotation"].is_null() || revoked["Rotation"] == id, "rotation {id}: {revoked}");
     wait::until("the bundle without the root of before", || {
         let bundle = roots(&client, ROOTS);
         wait::holds(bundle.len() == 1 && bundle[0].1 != *former, || format!("{} roots", bundle.len()))
@@ -218,11 +230,9 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
     assert_eq!((&again["IsMember"], &again["Rotation"]), (&true.into(), &Value::Null), "{again}");
 
     carrack(&secondary, &["members", "remove", "b", "--format", "json"]);
-    let id = wait::until("the primary to know that it is removed", || {
-        let revoked = revoke(&["--format", "json"]).expect_json();
-        revoked["Rotation"].as_u64().ok_or_else(|| revoked.to_string())
-    });
-    assert_eq!(wait_until_over(&primary, id), "finished");
+    wait_until_led_away(&primary);
+    let last = revoke(&["--format", "json"]).expect_json();
+    assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");
     for cluster in [&primary, &secondary] {
         let client = cluster.any().client().with_token(&cluster.token);
         wait::until("the bundle without the root of before", || {
