@@ -9,7 +9,7 @@ use carrack_authority::{
     levels::COMPROMISE,
     plan::compromise::{Response as Next, Waits, respond},
     root::Ca,
-    rotation::{RETIRED_MAX, RotationCause},
+    rotation::{RETIRED_MAX, RotationCause, RotationEnd},
     spiffe::Name,
 };
 use carrack_host::log;
@@ -73,8 +73,7 @@ pub(super) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
             // The leader begins it as soon as it can, or has begun it meanwhile.
             Err(error) if is_recorded => {
                 log::info!("the rotation for a server in other hands does not begin now: {error}");
-                let now = call.edge.context.replica.state();
-                now.state.rotation().filter(|it| it.cause == RotationCause::Compromise).map(|it| it.id.0)
+                begun_since(state, call.committed_view().await?.state())
             }
             Err(error) => return Err(error),
         },
@@ -104,6 +103,14 @@ async fn begin_rotation(call: &Call, state: &State) -> Result<u64, HttpError> {
     }
     let command = leading_away(state).map_err(|error| HttpError::Unavailable(chain_of(&*error)))?;
     Ok(call.propose(command).await?.index)
+}
+
+/// The rotation that leads away from the root that was active `before` because of a server in other hands. It may be over already.
+fn begun_since(before: &State, now: &State) -> Option<u64> {
+    let former = before.roots(Ca::Mesh).active()?.made.id;
+    let last = now.last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
+    let mut rotations = now.rotation().map(|rotation| &**rotation).into_iter().chain(last);
+    rotations.find(|it| it.cause == RotationCause::Compromise && it.former == former).map(|it| it.id.0)
 }
 
 /// What comes before the next step about a server in other hands, in words.

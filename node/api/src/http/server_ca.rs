@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use carrack_authority::{
-    State,
+    Rejection, State,
     id::NodeId,
     levels::SERVER_CA,
     plan::{compromise::had_server_root, server_ca::is_just_replaced},
@@ -36,7 +36,15 @@ pub(super) async fn rotate(call: Call) -> Result<Response, HttpError> {
     let mut root = active(state)?;
     if is_new {
         let command = replacement(&call.edge.context.builtin, state, call.now());
-        let proposed = call.propose(command.map_err(|error| HttpError::Internal(chain_of(&*error)))?).await?;
+        let proposed = call.propose(command.map_err(|error| HttpError::Internal(chain_of(&*error)))?).await;
+        // The leader replaces it too after `ca revoke --server`, and may have been quicker.
+        if let (Err(HttpError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {
+            let view = call.committed_view().await?;
+            if !had_key(view.state(), node)? {
+                return Ok(call.json(&Replaced { root: active(view.state())?, is_new: false })?.into_response());
+            }
+        }
+        let proposed = proposed?;
         log::warn!(accessor = ?view.caller.accessor(), ?removed, "an operator has replaced the root of the server CA");
         let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
         root = active(&after.state)?;
