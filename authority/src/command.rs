@@ -355,7 +355,7 @@ pub enum Command {
         /// Its record, as the leader saw it.
         expected: Revision,
     },
-    /// Marks a retired root as not to be relied on.
+    /// Marks a retired root as not to be relied on; as compromised, if a server that is recorded as in other hands can sign under it.
     TaintRoot {
         /// The root.
         root: KeyId,

@@ -235,7 +235,7 @@ impl StateRecord {
             Self::Reader(..) => READERS,
             Self::Clock(_) => CLOCKS,
             Self::TakenBack(_) => ROTATIONS,
-            Self::CompromisedServer(_) => COMPROMISE,
+            Self::CompromisedServer(_) | Self::RemovedBy(..) => COMPROMISE,
             Self::JoinTokenBy(..) | Self::AdmittedBy(..) => VOUCHERS,
             Self::Role(_) => ROLES,
             Self::WrittenCaConfig(_) => WRITTEN_CONFIG,

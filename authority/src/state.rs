@@ -141,6 +141,8 @@ pub struct State {
     next_node: u64,
     members: OrdMap<NodeId, Arc<Member>>,
     removed: OrdMap<NodeId, RemovedMember>,
+    /// The entries that removed them, where that was recorded.
+    removed_by: OrdMap<NodeId, Revision>,
     join_tokens: OrdMap<Digest, JoinToken>,
     /// Who made them, where that was recorded.
     join_token_makers: OrdMap<Digest, AccessorId>,

@@ -81,6 +81,23 @@ fn roots(client: &Http, path: &str) -> Vec<(bool, Der)> {
     roots.collect()
 }
 
+/// Waits until the bundle has one root, which is none of these, and answers it.
+#[track_caller]
+fn wait_for_bundle_without(client: &Http, gone: &[&Der]) -> Der {
+    wait::until("the bundle without the roots of before", || match &roots(client, ROOTS)[..] {
+        [(true, root)] if !gone.contains(&root) => Ok(root.clone()),
+        bundle => Err(format!("{} roots", bundle.len())),
+    })
+}
+
+/// Removes `b`. On a busy machine the command may end before the removal does; only by its id is a removed server found again.
+#[track_caller]
+fn remove_second(cluster: &Cluster) {
+    wait::until("the removal of the server", || {
+        cluster.any().carrack(&cluster.token, &["members", "remove", "2"]).output_or_reason()
+    });
+}
+
 fn key_kind(root: &Der) -> String {
     CertificateFacts::read(root.as_bytes()).expect("a root").public_key.kind.to_string()
 }
@@ -194,11 +211,7 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     assert!(issuers[0]["Reason"] == "stolen" || is_over, "{issuers}");
     let id = wait_until_led_away(&cluster);
     assert!(revoked["Rotation"].is_null() || revoked["Rotation"] == id, "rotation {id}: {revoked}");
-    wait::until("the bundle without the root of before", || {
-        let bundle = roots(&client, ROOTS);
-        wait::holds(bundle.len() == 1 && bundle[0].1 != *former, || format!("{} roots", bundle.len()))
-    });
-    let [(true, new)] = &roots(&client, ROOTS)[..] else { panic!("one root") };
+    let new = &wait_for_bundle_without(&client, &[former]);
     for (number, before) in before.iter().enumerate() {
         let leaf = expect_leaf(&client, &format!("service-{number}"));
         assert!(leads_to(&leaf, new) && !leads_to(&leaf, former), "nothing leads from the one that it had");
@@ -206,6 +219,57 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     }
     let again = carrack(&cluster, &["ca", "revoke", "--server", "dc1/2", "--format", "json"]);
     assert_eq!((&again["Rotation"], &again["IsMember"]), (&Value::Null, &false.into()), "{again}");
+}
+
+/// The root's key is sealed to a server from its admission on, and stays on its disk after its last issuer has ended.
+#[test]
+fn a_compromised_server_without_an_issuer_costs_the_root_too() {
+    let wan = Wan::new(std::time::Duration::from_millis(5));
+    let mut primary = Cluster::form_primary(1, &wan);
+    let _secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let client = primary.any().client().with_token(&primary.token);
+    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    primary.any().carrack(&primary.token, &["ca", "halt"]).expect_output();
+    primary.start_joining("b");
+    primary.wait_until_voting("b");
+    remove_second(&primary);
+    primary.any().carrack(&primary.token, &["ca", "unhalt"]).expect_output();
+
+    // The secondary holds the rotation up, so the command finds it running whenever it is said.
+    wan.cut();
+    let revoke = || carrack(&primary, &["ca", "revoke", "--server", "b", "--format", "json"]);
+    let (first, again) = (revoke(), revoke());
+    assert_eq!(first["Issuers"], serde_json::json!([]), "{first}");
+    assert!(first["Rotation"].is_u64() && again["Rotation"] == first["Rotation"], "{first} {again}");
+    wan.heal();
+    assert_eq!(first["Rotation"], wait_until_led_away(&primary));
+    wait_for_bundle_without(&client, &[former]);
+    assert_eq!(revoke()["Rotation"], Value::Null, "it has never had the new root");
+}
+
+/// A retired root stays for as long as a leaf under it lives, and its key is sealed to the servers for a roll back.
+#[test]
+fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
+    let cluster = Cluster::form(2);
+    let client = cluster.any().client().with_token(&cluster.token);
+    let [(true, first)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    expect_leaf(&client, "web");
+    let id = rotate(&cluster, &[]);
+    assert_eq!(wait_until_over(&cluster, id), "finished");
+    let (_, second) = roots(&client, BUNDLE).into_iter().find(|(is_active, _)| *is_active).expect("an active root");
+    wait_for_leaf_under(&client, "web", &second);
+    assert_eq!(roots(&client, BUNDLE).len(), 2, "the first leaf has not ended");
+
+    remove_second(&cluster);
+    // The leader and each of these want to replace the server CA's root: one does, and none fails for that.
+    let commands = [(); 4].map(|()| cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "b"]));
+    std::thread::scope(|scope| {
+        for command in commands {
+            scope.spawn(|| command.run().expect_output());
+        }
+    });
+    let third = wait_for_bundle_without(&client, &[first, &second]);
+    assert!(leads_to(&expect_leaf(&client, "web"), &third));
 }
 
 /// What its own operator has to do first is said, and nothing is rotated before.
@@ -229,16 +293,12 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
     let again = revoke(&["--format", "json"]).expect_json();
     assert_eq!((&again["IsMember"], &again["Rotation"]), (&true.into(), &Value::Null), "{again}");
 
-    carrack(&secondary, &["members", "remove", "b", "--format", "json"]);
+    remove_second(&secondary);
     wait_until_led_away(&primary);
     let last = revoke(&["--format", "json"]).expect_json();
     assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");
     for cluster in [&primary, &secondary] {
-        let client = cluster.any().client().with_token(&cluster.token);
-        wait::until("the bundle without the root of before", || {
-            let bundle = roots(&client, BUNDLE);
-            wait::holds(bundle.len() == 1 && bundle[0].1 != *former, || format!("{} roots", bundle.len()))
-        });
+        wait_for_bundle_without(&cluster.any().client().with_token(&cluster.token), &[former]);
     }
 }
 

@@ -19,6 +19,10 @@ pub enum Response {
     Remove(NodeId),
     /// Replace the root of the server CA, whose key it could open.
     ReplaceServerRoot,
+    /// Discard this key that waits for a company's signature: it could open it.
+    DiscardRequest(KeyId),
+    /// Taint this retired root, under which it can sign: it then leaves the bundle as soon as no leaf in use is under it.
+    Taint(KeyId),
     /// Take this retired root, under which no leaf is in use, out of the bundle: the next one needs its room.
     MakeRoom(KeyId),
     /// Rotate to a root that it has never had.
@@ -51,9 +55,8 @@ pub enum Waits {
 /// The next step about this server.
 pub fn respond(state: &State, server: &CompromisedServer) -> Response {
     let is_own = state.cluster().is_some_and(|cluster| cluster.datacenter == server.datacenter);
-    let issuers = issuers(state, server, is_own);
-    if let Some((issuer, ..)) = issuers.iter().find(|(id, _, is_live)| *is_live && !is_revoked(state, id)) {
-        return Response::RevokeIssuer(*issuer);
+    if let Some(issuer) = live_issuers(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
+        return Response::RevokeIssuer(issuer);
     }
     match (is_own, state.member(server.node)) {
         (true, Some(member)) if member.is_leaving => return Response::Wait(Waits::Removal),
@@ -70,8 +73,16 @@ pub fn respond(state: &State, server: &CompromisedServer) -> Response {
             false => Response::ReplaceServerRoot,
         };
     }
-    let active = state.roots(Ca::Mesh).active().map(|root| root.made.id);
-    if issuers.iter().all(|(_, root, _)| Some(*root) != active) {
+    if let Some(key) = state.requested_root_known_to(server.node).filter(|_| is_own) {
+        return Response::DiscardRequest(key);
+    }
+    let mut exposed = state.roots(Ca::Mesh).bundle();
+    exposed.retain(|root| state.is_exposed(root, &server.datacenter, server.node));
+    let (retired, others): (Vec<_>, Vec<_>) = exposed.into_iter().partition(|root| root.phase == RootPhase::Retired);
+    if let Some(root) = retired.iter().find(|root| !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)) {
+        return Response::Taint(root.made.id);
+    }
+    if others.is_empty() {
         return Response::Close;
     }
     match state.rotation() {
@@ -98,20 +109,19 @@ fn room(state: &State) -> Response {
 /// Whether a server that was removed could open the key of the server CA's present root.
 pub fn had_server_root(state: &State, node: NodeId) -> bool {
     let root = state.roots(Ca::Server).active();
-    let removed = state.removed_member(node);
-    root.zip(removed).is_some_and(|(root, removed)| root.phase_since <= removed.removed_at)
+    state.removed_member(node).is_some() && root.is_some_and(|root| state.had_key(node, root))
 }
 
 fn is_revoked(state: &State, issuer: &KeyId) -> bool {
     state.revoked_issuers().find(issuer).is_some()
 }
 
-/// Each with the root above it, and whether it may still be taken for one that signs.
-fn issuers(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<(KeyId, KeyId, bool)> {
+/// Those that may still be taken for issuers that sign.
+fn live_issuers(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<KeyId> {
     if is_own {
-        let own = state.issuers().filter(|issuer| issuer.node == server.node);
-        return own.map(|issuer| (issuer.id, issuer.root, issuer.phase == IssuerPhase::Live)).collect();
+        let own = state.issuers().filter(|issuer| issuer.node == server.node && issuer.phase == IssuerPhase::Live);
+        return own.map(|issuer| issuer.id).collect();
     }
     let theirs = state.remote_issuers().filter(|it| it.datacenter == server.datacenter && it.node == server.node);
-    theirs.map(|issuer| (issuer.id, issuer.root, true)).collect()
+    theirs.map(|issuer| issuer.id).collect()
 }

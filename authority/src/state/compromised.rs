@@ -5,17 +5,66 @@ use std::sync::Arc;
 use super::{Change, State, check};
 use crate::{
     compromise::{COMPROMISED_MAX, CompromisedServer},
-    id::NodeId,
+    id::{KeyId, NodeId, Revision},
     outcome::{Outcome, Rejection, WatchKey},
     plan::compromise::{Response, respond},
     revocation::REASON_BYTES_MAX,
+    root::Root,
     spiffe::Name,
+    time::Timestamp,
 };
 
 impl State {
     /// The servers that are in other hands, and about which something is left to do.
     pub fn compromised_servers(&self) -> impl Iterator<Item = &Arc<CompromisedServer>> {
         self.compromised.values()
+    }
+
+    /// Whether whoever has this server can sign under this root of the mesh CA: with an issuer of the server's, or with the root's key.
+    pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
+        let id = root.made.id;
+        if !self.is_own_datacenter(datacenter) {
+            return self.remote_issuers().any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
+        }
+        self.issuers().any(|it| it.node == node && it.root == id) || self.had_key(node, root)
+    }
+
+    /// Whether this server has had the root's key, or the credentials of the provider that holds it. The slots do not tell: the leader seals
+    /// anew after a removal, and the server's disk keeps what was sealed before.
+    pub fn had_key(&self, node: NodeId, root: &Root) -> bool {
+        self.was_member_since(node, root.created, root.phase_since)
+    }
+
+    /// The key that waits for a company's signature, if it was sealed to this server.
+    pub fn requested_root_known_to(&self, node: NodeId) -> Option<KeyId> {
+        let requested = self.requested_root().filter(|it| it.sealed_key.is_some());
+        requested.filter(|it| self.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
+    }
+
+    /// Whether the server was one at or after the entry `created`, which was not later than `at`.
+    fn was_member_since(&self, node: NodeId, created: Revision, at: Timestamp) -> bool {
+        match (self.removed_by.get(&node), self.removed.get(&node)) {
+            (Some(removal), _) => created <= *removal,
+            // Of a removal before `COMPROMISE` only the time is known.
+            (None, Some(removed)) => at <= removed.removed_at,
+            (None, None) => self.members.contains_key(&node),
+        }
+    }
+
+    /// The log's time is set back to before some removals: their times would come after each new root. They were no later than this entry.
+    pub(super) fn bound_later_removals(&mut self, change: &Change) {
+        for removed in self.removed.values().filter(|removed| removed.removed_at >= change.now) {
+            self.removed_by.entry(removed.node).or_insert(change.revision());
+        }
+    }
+
+    /// Whether a server that is recorded as in other hands can sign under this root.
+    pub(super) fn is_in_other_hands(&self, root: &Root) -> bool {
+        self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))
+    }
+
+    fn is_own_datacenter(&self, datacenter: &Name) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter)
     }
 
     pub(super) fn report_compromise(
@@ -32,7 +81,6 @@ impl State {
             return Ok(Outcome::Done);
         }
         check::room("servers in other hands", self.compromised.len(), COMPROMISED_MAX)?;
-        let is_own = self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter);
         let own_name = || {
             let member = self.members.get(&node).map(|member| member.name.clone());
             member.or_else(|| self.removed.get(&node).map(|removed| removed.name.clone()))
@@ -40,7 +88,7 @@ impl State {
         let server = CompromisedServer {
             datacenter: datacenter.clone(),
             node,
-            name: if is_own { own_name() } else { None },
+            name: if self.is_own_datacenter(datacenter) { own_name() } else { None },
             reason: reason.to_owned(),
             reported_at: change.now,
             created: change.revision(),

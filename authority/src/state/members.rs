@@ -7,6 +7,7 @@ use crate::{
     acl::AccessorId,
     id::{Digest, FeatureLevel, NodeId, Revision},
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
+    levels::COMPROMISE,
     member::{
         ADDRESS_BYTES_MAX, Addresses, AdmitServer, JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX, JoinToken, MEMBERS_MAX, Member,
         RECIPIENT_BYTES_MAX, REMOVED_MEMBERS_MAX, RemovedMember, ServerCertificate, ServerCertificateRequest,
@@ -255,8 +256,12 @@ impl State {
             && let Some(oldest) = self.removed.get_min().map(|(node, _)| *node)
         {
             self.removed.remove(&oldest);
+            self.removed_by.remove(&oldest);
         }
         self.removed.insert(node, RemovedMember { node, name, store, removed_at: change.now });
+        if self.supports(COMPROMISE) {
+            self.removed_by.insert(node, change.revision());
+        }
         self.retire_issuers_of(change, node);
         self.retire_own_jwt_keys(change, node);
         self.forget_acknowledgement(change, node);

@@ -173,6 +173,8 @@ pub enum StateRecord {
     BundleVersion(BundleVersion),
     /// Who talks to whom.
     Flow(Arc<Flow>),
+    /// The entry that removed a server, or a later one.
+    RemovedBy(NodeId, Revision),
 }
 
 /// Records that are no state.
@@ -273,6 +275,7 @@ impl State {
             Box::new(self.federated_bundles.values().cloned().map(StateRecord::FederatedBundle)),
             Box::new(self.bundle_version.map(StateRecord::BundleVersion).into_iter()),
             Box::new(self.flows.all().cloned().map(StateRecord::Flow)),
+            Box::new(self.removed_by.iter().map(|(node, entry)| StateRecord::RemovedBy(*node, *entry))),
         ];
         tables.into_iter().flatten()
     }
@@ -378,6 +381,7 @@ impl State {
             StateRecord::AdmittedBy(node, maker) => {
                 once("by whose token a server has joined", self.admitted_by.insert(node, maker))
             }
+            StateRecord::RemovedBy(node, entry) => once("the removal of a server", self.removed_by.insert(node, entry)),
             StateRecord::Fence(fence) => once("a fence", self.fences.insert(fence.root, fence)),
             StateRecord::TaintedRoot(tainted) => once("a tainted root", self.tainted.insert(tainted.root, tainted)),
             StateRecord::Standing(name, heard) => self.put_standing_record(name, heard),

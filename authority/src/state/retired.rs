@@ -279,7 +279,8 @@ impl State {
         self.only_in_primary("the mesh CA's roots")?;
         check::text("the reason why a root is tainted", reason, REASON_BYTES_MAX)?;
         let root = self.found_root(Ca::Mesh, id)?;
-        if self.tainted.contains_key(id) {
+        let is_compromised = self.is_in_other_hands(&root);
+        if self.tainted.get(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
             return Ok(Outcome::Done);
         }
         if root.phase != RootPhase::Retired {
@@ -288,7 +289,7 @@ impl State {
                     .into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
-        let (tainted_at, is_compromised) = (change.now, false);
+        let tainted_at = change.now;
         self.put_tainted(change, TaintedRoot { root: *id, reason: reason.into(), tainted_at, is_compromised });
         Ok(Outcome::Done)
     }

@@ -125,7 +125,7 @@ fn where_eight_roots_drain_one_without_leaves_makes_room_for_the_next() {
     done(&mut state, Command::ReportCompromise { datacenter: name("dc1"), node: NodeId(2), reason: "stolen".into() });
     let oldest = key_id("root 1");
     let mut steps = Vec::new();
-    while steps.len() < 10 {
+    while steps.len() < 10 + RETIRED_MAX {
         let response = next(&state);
         steps.push(response.clone());
         let reason = "stolen".to_owned();
@@ -143,6 +143,7 @@ fn where_eight_roots_drain_one_without_leaves_makes_room_for_the_next() {
                 let expected_active = state.roots(Ca::Server).active().expect("there is one").made.id;
                 Command::ReplaceServerRoot { expected_active, root }
             }
+            Response::Taint(root) => Command::TaintRoot { root, reason },
             Response::MakeRoom(root) => Command::RevokeRoot { root, reason, is_forced: false },
             _ => break,
         };

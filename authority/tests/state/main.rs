@@ -8,6 +8,7 @@ mod chooser;
 mod compromised;
 mod configuration;
 mod cost;
+mod exposed_roots;
 mod federation;
 mod followed_intentions;
 mod following;

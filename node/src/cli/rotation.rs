@@ -298,9 +298,9 @@ pub(super) async fn revoke_server(
             tell_who_holds_it_up(id, client, output).await
         }
         None if !revoked.waits.is_empty() => {
-            output.line("The root whose key it could open is still active. That is replaced by itself, after what comes first:")?;
+            output.line("Whoever has the server can still sign under a root of the bundle. The leader replaces that by itself, after what comes first:")?;
             revoked.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
-            output.line("`carrack ca status` shows it until nothing that the server had is worth anything.")
+            output.line("`carrack ca status` shows the progress. No bridge leads to a new root: verifiers without an agent must fetch the bundle.")
         }
         None if !revoked.is_member => {
             output.line("It is removed, and has nothing under the active root: nothing more is to be done.")

@@ -319,6 +319,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::CompromisedServer(..)
         | StateRecord::JoinTokenBy(..)
         | StateRecord::AdmittedBy(..)
+        | StateRecord::RemovedBy(..)
         | StateRecord::BundleVersion(..)
         | StateRecord::Flow(..) => 4 << 10,
     }

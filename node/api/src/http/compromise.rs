@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use carrack_authority::{
-    Command, State,
+    Command, Rejection, State,
     compromise::CompromisedServer,
     given::Given,
     id::{KeyId, NodeId},
@@ -55,19 +55,24 @@ pub(super) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     })?;
     let server = Server::find(state, datacenter.as_deref(), node)?;
     let is_left = |id: &KeyId| state.revoked_issuers().find(id).is_none();
-    let is_recorded = state.supports(COMPROMISE);
+    let (is_recorded, its_datacenter) = (state.supports(COMPROMISE), server.datacenter(state)?);
     if is_recorded {
-        let (datacenter, reason) = (server.datacenter(state)?, reason.clone());
+        let (datacenter, reason) = (its_datacenter.clone(), reason.clone());
         call.propose(Command::ReportCompromise { datacenter, node, reason }).await?;
     }
-    let issuers: Vec<KeyId> = server.issuers(state).into_iter().map(|(id, _)| id).filter(is_left).collect();
+    let issuers: Vec<KeyId> = server.issuers(state).into_iter().filter(is_left).collect();
     log::warn!(?datacenter, %node, issuers = issuers.len(), accessor = ?view.caller.accessor(), "an operator revokes a server");
     for issuer in &issuers {
         let (issuer, reason, is_forced) = (*issuer, reason.clone(), true);
-        call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
+        match call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await {
+            // The leader has taken its root out of the bundle meanwhile.
+            Ok(_) | Err(HttpError::Rejected(Rejection::NotFound { .. })) => {}
+            Err(error) => return Err(error),
+        }
     }
     let is_member = server.is_member(state);
-    let rotation = match server.has_issuer_under_active(state) && !is_member {
+    let is_exposed = state.roots(Ca::Mesh).active().is_some_and(|root| state.is_exposed(root, &its_datacenter, node));
+    let rotation = match is_exposed && !is_member {
         true => match begin_rotation(&call, state).await {
             Ok(rotation) => Some(rotation),
             // The leader begins it as soon as it can, or has begun it meanwhile.
@@ -81,10 +86,7 @@ pub(super) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     };
     let issuers = issuers.iter().map(KeyId::to_string).collect();
     let now = call.edge.context.replica.state();
-    let recorded = now
-        .state
-        .compromised_servers()
-        .find(|it| it.node == node && server.datacenter(state).is_ok_and(|of| of == it.datacenter));
+    let recorded = now.state.compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
     let waits = recorded.and_then(|recorded| waits(&now.state, recorded)).into_iter().collect();
     Ok(call.json(&Revoked { node: node.0, issuers, is_member, rotation, waits })?.into_response())
 }
@@ -190,19 +192,14 @@ impl Server {
         }
     }
 
-    /// Each with the root above it, those that sign nothing more too.
-    fn issuers(&self, state: &State) -> Vec<(KeyId, KeyId)> {
+    /// Those that sign nothing more too.
+    fn issuers(&self, state: &State) -> Vec<KeyId> {
         match self {
-            Self::Own(node) => state.issuers().filter(|it| it.node == *node).map(|it| (it.id, it.root)).collect(),
+            Self::Own(node) => state.issuers().filter(|it| it.node == *node).map(|it| it.id).collect(),
             Self::Other(datacenter, node) => {
                 let theirs = state.remote_issuers().filter(|it| it.datacenter == *datacenter && it.node == *node);
-                theirs.map(|it| (it.id, it.root)).collect()
+                theirs.map(|it| it.id).collect()
             }
         }
-    }
-
-    fn has_issuer_under_active(&self, state: &State) -> bool {
-        let active = state.roots(Ca::Mesh).active().map(|root| root.made.id);
-        self.issuers(state).iter().any(|(_, root)| Some(*root) == active)
     }
 }

@@ -69,13 +69,18 @@ impl CompromiseTask {
             Response::RevokeIssuer(issuer) => Command::RevokeIssuer { issuer, reason: reason.clone(), is_forced: true },
             Response::Remove(node) => Command::RequestRemoval { node },
             Response::ReplaceServerRoot => replacement(&self.builtin, state, self.replica.log_time())?,
+            Response::DiscardRequest(key) => {
+                log::warn!(%key, %node, "a server in other hands could open the key of the requested root: the request is discarded");
+                Command::DeleteRequestedRoot { key }
+            }
+            Response::Taint(root) => Command::TaintRoot { root, reason: RotationCause::Compromise.as_str().to_owned() },
             Response::MakeRoom(root) => {
                 log::warn!(%root, "no leaf under this retired root is in use: it makes room for one that a server in other hands has never had");
                 Command::RevokeRoot { root, reason: reason.clone(), is_forced: false }
             }
             Response::Rotate => leading_away(state)?,
             Response::Close => {
-                log::warn!(%datacenter, %node, "nothing that this server had is worth anything any more");
+                log::warn!(%datacenter, %node, "each root under which this server can sign is retired, and leaves the bundle once no leaf in use is under it");
                 Command::CloseCompromise { datacenter: datacenter.clone(), node: *node }
             }
             Response::Wait(_) => return Ok(None),

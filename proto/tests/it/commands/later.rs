@@ -243,6 +243,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::FederatedBundle(Arc::new(bundles()[1].clone())),
         StateRecord::BundleVersion(BundleVersion { content: Digest([57; 32]), sequence: 58 }),
         StateRecord::Flow(Arc::new(Flow { seen: seen(), first_at: Timestamp(59), last_at: Timestamp(60) })),
+        StateRecord::RemovedBy(NodeId(61), Revision(62)),
         StateRecord::WrittenCaConfig(Arc::new(WrittenCaConfig {
             keys: "{}".into(),
             config: config(),

@@ -123,9 +123,13 @@ fn server(number: u32) -> [StateRecord; 4] {
     ]
 }
 
-fn removed_member(number: u32) -> StateRecord {
+fn removed_member(number: u32) -> [StateRecord; 2] {
     let (name, store) = (longest_name(number), StoreId(id(number).into_bytes()));
-    StateRecord::RemovedMember(RemovedMember { node: node(number), name, store, removed_at: AT })
+    let node = node(number);
+    [
+        StateRecord::RemovedMember(RemovedMember { node, name, store, removed_at: AT }),
+        StateRecord::RemovedBy(node, FIRST),
+    ]
 }
 
 fn compromised_server(number: u32) -> StateRecord {
@@ -311,7 +315,7 @@ fn issuance(number: u32) -> Issuance {
 #[tokio::test]
 async fn the_largest_servers_and_agents_come_back() {
     let mut table: Vec<_> = numbers(MEMBERS_MAX).flat_map(server).collect();
-    table.extend((EACH..2 * EACH).map(removed_member));
+    table.extend((EACH..2 * EACH).flat_map(removed_member));
     table.extend(numbers(COMPROMISED_MAX).map(compromised_server));
     table.extend(numbers(JOIN_TOKENS_MAX).flat_map(join_token));
     table.extend((0..EACH).flat_map(agent));
