@@ -23,6 +23,7 @@ use crate::agent::{ROOTS, agent, expect_leaf, get};
 
 const BUNDLE: &str = "/v1/connect/ca/roots";
 const STATUS: &str = "/v1/carrack/ca";
+const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
 
 fn status(server: &Server, token: &str) -> Result<Value, String> {
     server.client().with_token(token).read(&format!("{STATUS}?stale"))
@@ -284,6 +285,10 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
         let arguments = [&["ca", "revoke", "--server", "dc2/2"][..], flags].concat();
         primary.any().command(&primary.token, &arguments).run()
     };
+    // No name is looked up among the primary's servers: its `a` has the id of the secondary's.
+    let by_name = serde_json::json!({ "Datacenter": "dc2", "NodeName": "a" });
+    let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
+    assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
     let first = revoke(&[]).expect_output();
     assert!(first.contains("1 issuers of server 2 of dc2") && first.contains("carrack members remove 2"), "{first}");
     wait::until("the secondary to have heard of it", || {

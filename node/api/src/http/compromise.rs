@@ -46,8 +46,12 @@ pub(super) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let state = view.state();
     state.only_in_primary("the revocation of a server's issuers")?;
-    let named = || name.as_deref().and_then(|name| id_of(state, name));
+    // The primary knows other datacenters' servers by their ids alone, and one of its own may have the same name.
+    let is_own =
+        datacenter.as_deref().is_none_or(|it| state.cluster().is_some_and(|own| own.datacenter.as_str() == it));
+    let named = || name.as_deref().filter(|_| is_own).and_then(|name| id_of(state, name));
     let node = node.map(NodeId).or_else(named).ok_or_else(|| match &name {
+        Some(_) if !is_own => HttpError::NotFound("a server of another datacenter is found by its NodeID alone".into()),
         Some(name) => HttpError::NotFound(format!("there was no server `{}` in this datacenter", Given::new(name))),
         None => HttpError::BadRequest(
             "NodeID is missing: `carrack members list` in the server's datacenter shows it".into(),
