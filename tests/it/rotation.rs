@@ -291,6 +291,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
     assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
     let first = revoke(&[]).expect_output();
     assert!(first.contains("1 issuers of server 2 of dc2") && first.contains("carrack members remove 2"), "{first}");
+    assert!(first.contains("`carrack ca revoke --server 2` in dc2"), "{first}");
     wait::until("the secondary to have heard of it", || {
         let revoked = client.read("/v1/carrack/issuer-revocations")?;
         wait::holds(revoked.as_array().is_some_and(|all| all.len() == 1), || revoked.to_string())
@@ -305,6 +306,8 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
     for cluster in [&primary, &secondary] {
         wait_for_bundle_without(&cluster.any().client().with_token(&cluster.token), &[former]);
     }
+    let there = secondary.any().carrack(&secondary.token, &["ca", "revoke", "--server", "2"]).expect_output();
+    assert!(there.contains("The server CA of this datacenter has a new root"), "{there}");
 }
 
 #[test]

@@ -287,6 +287,10 @@ pub(super) async fn revoke_server(
              be deceived with its key: replace copies of server-ca.pem on clients, and delete unused tokens (`carrack token list`).",
         )?,
         Some(Err(error)) => output.line(&format!("The server CA still has a root whose key the server had: {error}"))?,
+        None if !is_own => output.line(&format!(
+            "It could open the key of its datacenter's server CA too. That is replaced by `carrack ca revoke --server {node}` in {}.",
+            visible(datacenter)
+        ))?,
         None => {}
     }
     match revoked.rotation {
