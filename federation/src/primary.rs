@@ -175,6 +175,7 @@ pub async fn sign_issuer(
             )),
         });
     }
+    state.check_may_have_issuer(datacenter, asked.node).map_err(|rejection| refused(rejection.to_string()))?;
     let root = state.roots(Ca::Mesh).find(&asked.root).cloned();
     let root = root.ok_or_else(|| refused(format!("there is no root {}", asked.root)))?;
     if root.phase == RootPhase::Retired {

@@ -296,6 +296,10 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
         let revoked = client.read("/v1/carrack/issuer-revocations")?;
         wait::holds(revoked.as_array().is_some_and(|all| all.len() == 1), || revoked.to_string())
     });
+    wait::until("the primary to refuse it another issuer", || {
+        let is_refused = secondary.servers.iter().any(|it| it.log().contains("an operator has revoked the server"));
+        wait::holds(is_refused, || "no server of the secondary has logged that".into())
+    });
     let again = revoke(&["--format", "json"]).expect_json();
     assert_eq!((&again["IsMember"], &again["Rotation"]), (&true.into(), &Value::Null), "{again}");
 

@@ -58,6 +58,17 @@ impl State {
         }
     }
 
+    /// Refuses a server that is recorded as in other hands: each new issuer of its would be good until the leader has revoked it.
+    pub fn check_may_have_issuer(&self, datacenter: &Name, node: NodeId) -> Result<(), Rejection> {
+        if self.compromised.contains_key(&(datacenter.clone(), node)) {
+            let reason = format!(
+                "an operator has revoked the server: `carrack members remove {node}` in {datacenter} removes it"
+            );
+            return Err(check::invalid(format!("an issuer for server {node} of {datacenter}"), reason));
+        }
+        Ok(())
+    }
+
     /// Whether a server that is recorded as in other hands can sign under this root.
     pub(super) fn is_in_other_hands(&self, root: &Root) -> bool {
         self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))

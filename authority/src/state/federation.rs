@@ -361,6 +361,7 @@ impl State {
         if !self.datacenters.contains_key(&issuer.datacenter) {
             return Err(check::not_found(format!("the datacenter `{}`", issuer.datacenter)));
         }
+        self.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
         if !self.has_told_of(&issuer.datacenter, issuer.node) {
             let (node, datacenter) = (issuer.node, &issuer.datacenter);
             return Err(check::not_found(format!(

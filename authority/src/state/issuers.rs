@@ -21,6 +21,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         check::from_itself(request.node, proposer)?;
         self.found_member(request.node)?;
+        self.cluster.iter().try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
         check::der("the request for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
         self.signing_root(&request.root)?;
         if self.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {

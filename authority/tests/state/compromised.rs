@@ -43,6 +43,9 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
         assert_eq!(propose(&mut state, START, report.clone()), Outcome::Done, "also when it is said again");
     }
     assert_eq!(state.compromised_servers().count(), 1);
+    let asked = Proposal { proposer: NodeId(2), command: Command::RequestIssuer(issuer_request(2, "root 1", "next")) };
+    let outcomes = state.apply(state.index() + 1, &Entry { stamp: START, proposals: vec![asked] }).outcomes;
+    assert!(format!("{outcomes:?}").contains("an operator has revoked the server"), "{outcomes:?}");
     assert!(refused(&mut state, close.clone()).contains("something about it is left to do"));
     let mut steps = Vec::new();
     loop {
