@@ -253,10 +253,17 @@ impl<'a> Story<'a> {
             assert!(refused.body.starts_with("Rate limit reached, try again later"), "{}", refused.body);
             assert_eq!(refused.header("x-carrack-error-code"), Some("rate_limited"));
             assert_eq!(refused.header("retry-after"), Some("1"), "three servers share three a second");
-            let leaf = self.ask(server, &self.cluster.token, "GET", "/v1/agent/connect/ca/leaf/limited", None);
+            // A second may have passed, after which one is admitted; a leaf that was issued is answered from memory.
+            let mut services = (0..).map(|number| format!("/v1/agent/connect/ca/leaf/limited-{number}"));
+            let leaf = wait::until("the limit of leaves", || {
+                let answer = self.ask(server, &self.cluster.token, "GET", &services.next().expect("a name"), None);
+                wait::holds(answer.status != 200, || "it was issued".into()).map(|()| answer)
+            });
             assert_eq!((leaf.status, leaf.header("retry-after")), (429, Some("1")), "{}", leaf.body);
             let signer = Signer::of(server).expect("the gRPC port answers");
-            let status = signer.sign(&self.cluster.token, &self.csr("web")).expect_err("the limit holds");
+            let status = wait::until("the limit over gRPC", || {
+                signer.sign(&self.cluster.token, &self.csr("web")).err().ok_or_else(|| "it was signed".into())
+            });
             assert_eq!(status.code(), Code::ResourceExhausted, "{}: {status}", server.name);
             // Being refused costs nothing of the rate: soon one is admitted.
             wait::until("a place", || {

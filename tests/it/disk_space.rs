@@ -30,7 +30,10 @@ fn new_records_are_refused_while_a_majority_of_the_disks_is_nearly_full_and_the_
         assert_eq!(made.status, 200, "{made:?}");
     }
     start_with_reserve(&mut cluster, "c", Some(RESERVE));
-    wait_for_problem(&cluster, "a", "no new records are taken");
+    // Each server decides by what it has heard itself.
+    for name in ["a", "b", "c"] {
+        wait_for_problem(&cluster, name, "no new records are taken");
+    }
 
     for (path, body) in [
         ("/v1/acl/token", json!({ "Description": "new" })),

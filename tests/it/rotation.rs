@@ -143,8 +143,10 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     assert_eq!(refused.code, Some(1), "{}", refused.errors);
     assert!(refused.errors.contains(&format!("rotation {id} is still under way")), "{}", refused.errors);
     assert_eq!(expect_leaf(&client, "web")["SerialNumber"], first["SerialNumber"]);
-    let bundle = roots(&client, ROOTS);
-    assert_eq!(bundle.iter().map(|(is_active, _)| *is_active).collect::<Vec<_>>(), [true, false]);
+    wait::until("the prepared root at the agent", || {
+        let active: Vec<bool> = roots(&client, ROOTS).iter().map(|(is_active, _)| *is_active).collect();
+        wait::holds(active == [true, false], || format!("{active:?}"))
+    });
     carrack(&cluster, &["ca", "rollback", "--format", "json"]);
     assert_eq!(wait_until_over(&cluster, id), "abandoned");
     wait::until("the bundle of before", || {
@@ -162,7 +164,10 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     });
     cluster.server(&leader).start(Start::Again);
     assert_eq!(wait_until_over(&cluster, id), "finished");
-    let (_, new) = roots(&client, ROOTS).into_iter().find(|(is_active, _)| *is_active).expect("an active root");
+    let (_, new) = wait::until("the agent to hear of the activation", || {
+        let new = roots(&client, ROOTS).into_iter().find(|(is_active, root)| *is_active && root != former);
+        new.ok_or_else(|| "the former root is active".into())
+    });
     assert_eq!(key_kind(&new), "ec-p384");
     let second = wait_for_leaf_under(&client, "web", &new);
     assert!(leads_to(&second, &new) && leads_to(&second, former), "the bridge leads to the former root");
@@ -208,7 +213,8 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     assert!(members.as_array().is_some_and(|all| all.iter().all(|it| it["NodeName"] != "b")), "{members}");
     let issuers = carrack(&cluster, &["ca", "revoked", "--format", "json"]);
     // With the root that was above it, the record goes: on a busy machine that may have been before the question.
-    let is_over = roots(&client, ROOTS).iter().all(|(_, root)| root != former);
+    let is_over =
+        roots(&cluster.any().client().with_token(&cluster.token), BUNDLE).iter().all(|(_, root)| root != former);
     assert!(issuers[0]["Reason"] == "stolen" || is_over, "{issuers}");
     let id = wait_until_led_away(&cluster);
     assert!(revoked["Rotation"].is_null() || revoked["Rotation"] == id, "rotation {id}: {revoked}");
@@ -425,6 +431,8 @@ fn two_operators_change_two_settings_at_once() {
 fn who_is_cut_off_by_force_is_named_before_and_after() {
     let cluster = Cluster::form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &cluster);
+    // After it the primary knows that the secondary has the active root.
+    assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     secondary.servers[0].stop();
     let run = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
     let cut_off = "nobody in datacenter dc2 verifies anybody of another datacenter";
