@@ -332,6 +332,12 @@ fn an_issuer_for_another_datacenter_is_recorded_once_and_only_under_a_root_that_
     assert_eq!(primary.remote_issuer(&first.id).unwrap().created, index);
     let again = RemoteIssuer { certificate: der("another"), ..first };
     assert!(matches!(rejection(propose(&mut primary, START, record(&again))), Rejection::AlreadyExists { .. }));
+    let mut revoked = primary.clone();
+    raise(&mut revoked);
+    let report = Command::ReportCompromise { datacenter: name("dc2"), node: NodeId(2), reason: String::new() };
+    assert_eq!(propose(&mut revoked, START, report), Outcome::Done);
+    let refused = rejection(propose(&mut revoked, START, record(&issuer("next", "root 1")))).to_string();
+    assert!(refused.contains("an operator has revoked the server"), "{refused}");
     let taken = issuer("issuer a", "root 1");
     assert!(matches!(rejection(propose(&mut primary, START, record(&taken))), Rejection::AlreadyExists { .. }));
     let unknown = issuer("y", "root 9");
