@@ -45,16 +45,9 @@ impl State {
     fn was_member_since(&self, node: NodeId, created: Revision, at: Timestamp) -> bool {
         match (self.removed_by.get(&node), self.removed.get(&node)) {
             (Some(removal), _) => created <= *removal,
-            // Of a removal before `COMPROMISE` only the time is known.
+            // Of a removal before `COMPROMISE` only the time is known. The log's time is never set back to before that level.
             (None, Some(removed)) => at <= removed.removed_at,
             (None, None) => self.members.contains_key(&node),
-        }
-    }
-
-    /// The log's time is set back to before some removals: their times would come after each new root. They were no later than this entry.
-    pub(super) fn bound_later_removals(&mut self, change: &Change) {
-        for removed in self.removed.values().filter(|removed| removed.removed_at >= change.now) {
-            self.removed_by.entry(removed.node).or_insert(change.revision());
         }
     }
 

@@ -173,7 +173,7 @@ pub enum StateRecord {
     BundleVersion(BundleVersion),
     /// Who talks to whom.
     Flow(Arc<Flow>),
-    /// The entry that removed a server, or a later one.
+    /// The entry that removed a server.
     RemovedBy(NodeId, Revision),
 }
 

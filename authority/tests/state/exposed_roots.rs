@@ -216,17 +216,3 @@ fn a_server_that_was_removed_at_the_first_level_costs_the_root_that_was_active_t
     story.check();
     assert_eq!(story.respond_to_the_end(), 1);
 }
-
-#[test]
-fn a_removal_at_the_first_level_stays_before_new_roots_when_the_time_is_set_back() {
-    let mut story = Story::begin(FeatureLevel(1));
-    let ahead = HOUR * 20;
-    assert_eq!(propose(&mut story.state, START.plus(ahead), Command::RequestRemoval { node: STOLEN }), Outcome::Done);
-    story.act(Deed::Remove);
-    raise(&mut story.state);
-    done(&mut story.state, Command::RecordClocks { ahead });
-    done(&mut story.state, Command::SetTimeBack { clocks: START });
-    assert!(story.state.now() < story.state.removed_member(STOLEN).unwrap().removed_at);
-    story.respond_to_the_end();
-    story.check();
-}
