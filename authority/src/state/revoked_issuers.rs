@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{Change, State, check};
 use crate::{
     id::KeyId,
+    levels::COMPROMISE,
     outcome::{Outcome, Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
     spiffe::Name,
@@ -114,6 +115,13 @@ impl State {
             if !is_over && self.revoked_issuers.find(&heard.issuer).map(|known| &**known) != Some(heard) {
                 self.put_revoked(change, heard.clone());
             }
+        }
+        // The roots come in another table: a revocation may have arrived after its root had left, and nothing else would end it.
+        let is_orphan = |it: &RevokedIssuer| {
+            self.mesh.find(&it.root).is_none() && all.iter().all(|heard| heard.issuer != it.issuer)
+        };
+        if self.supports(COMPROMISE) && self.revoked_issuers.forget(is_orphan) {
+            change.touch(WatchKey::RevokedIssuers);
         }
     }
 }

@@ -65,3 +65,22 @@ fn every_datacenter_hears_of_it_and_only_the_primary_may_say_it() {
     propose(&mut dc2, until.plus(HOUR), Command::SetHalt { halted: false }).accepted().unwrap();
     assert_eq!(dc2.revoked_issuers().count(), 0);
 }
+
+/// While it has one, a datacenter denies each client that is asked about without its certificate.
+#[test]
+fn a_revocation_that_arrives_after_its_root_has_left_goes_with_the_next_list() {
+    let (mut primary, mut dc2) = (issuing(), secondary());
+    raise(&mut primary);
+    raise(&mut dc2);
+    admit_dc2(&mut primary);
+    revoke(&mut primary, key_id("issuer a"), true).unwrap();
+    let earlier = primary.clone();
+    rotate_to(&mut primary, "root 2", "issuer b");
+    let gone = Command::RevokeRoot { root: key_id("root 1"), reason: "stolen".into(), is_forced: true };
+    propose(&mut primary, START, gone).accepted().unwrap();
+    while follow(&primary, &mut dc2, Table::Ca) {}
+    while follow(&earlier, &mut dc2, Table::RevokedIssuers) {}
+    assert_eq!(dc2.revoked_issuers().count(), 1, "its root may be one that is still to come");
+    while follow(&primary, &mut dc2, Table::RevokedIssuers) {}
+    assert_eq!(dc2.revoked_issuers().count(), 0);
+}
