@@ -59,6 +59,8 @@ bugs! {
     TokensOutliveNamespace = "tokens-outlive-namespace",
     /// What all tokens of a namespace have is merged with what each has.
     NamespaceDefaultsMerged = "namespace-defaults-merged",
+    /// The retired roots of a server in other hands stay as they are.
+    RetiredRootsSpared = "retired-roots-spared",
     /// Apply walks through a hash map.
     HashOrderInApply = "hash-order-in-apply",
     /// A proposal that is tried again makes a second record.

@@ -111,6 +111,8 @@ marks! {
     RootRotated = "a root was rotated",
     /// A root was activated that the former one had not signed a bridge to.
     RotatedWithoutBridge = "a root was rotated without a bridge",
+    /// The leader has done everything about a server in other hands.
+    ServerRevoked = "a server was revoked",
     /// A root of another CA provider than the former one's was activated.
     ProviderChanged = "the CA provider was changed",
     /// A secondary followed an activation.

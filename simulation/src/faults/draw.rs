@@ -70,6 +70,7 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<Planned> {
     plan.extend(clocks::plan(scenario, &mut seed.stream("wrong clocks")));
     plan.extend(clocks::plan_of_all(scenario, &mut seed.stream("every clock wrong")));
     plan.extend(rotations::of_server_cas(scenario, &mut seed.stream("rotations of server CAs")));
+    plan.extend(rotations::after_theft(scenario, &mut seed.stream("stolen servers")));
     rotations::take_back_twice(&mut plan, &mut seed.stream("roll backs said twice"));
     partial::hold_a_vote(&mut plan, scenario, &mut seed.stream("held votes"));
     in_order(plan)

@@ -283,6 +283,8 @@ pub enum Action {
     SetTimeBack,
     /// Replaces the root of the server CA.
     RotateServerCa,
+    /// Revokes a server that was removed from the primary.
+    RevokeServer,
 }
 
 /// The kind of a new root's key. None of RSA: those keys come from a pool of two, and no root has another's.
@@ -361,6 +363,7 @@ impl Fault {
             Self::Operator(Action::RollBack) => "roll back",
             Self::Operator(Action::SetTimeBack) => "time set back",
             Self::Operator(Action::RotateServerCa) => "rotation of the server CA",
+            Self::Operator(Action::RevokeServer) => "revocation of a server",
             Self::Agent(_, fault) => fault.class(),
         }
     }

@@ -76,7 +76,7 @@ fn befalls_servers(planned: &Planned) -> bool {
     match planned.fault {
         Fault::Agent(..) | Fault::Wan(_) => false,
         Fault::Operator(action) => {
-            matches!(action, Action::AddServer | Action::RemoveServer(_) | Action::Transfer(_))
+            matches!(action, Action::AddServer | Action::RemoveServer(_) | Action::RevokeServer | Action::Transfer(_))
         }
         // Of the datacenter, or of all.
         _ => true,

@@ -40,6 +40,12 @@ pub(super) fn of_server_cas(scenario: &Scenario, random: &mut Stream) -> Vec<Pla
     (0..times).map(rotation).collect()
 }
 
+/// A server is revoked in one world of eight: drawn from a stream of its own, as below.
+pub(super) fn after_theft(scenario: &Scenario, random: &mut Stream) -> Option<Planned> {
+    let (at, fault) = (scenario.chaos.mul_f64(random.random_range(0.1..0.8)), Fault::Operator(Action::RevokeServer));
+    random.random_ratio(1, 8).then_some(Planned { number: 0, at, lasts: Duration::ZERO, datacenter: PRIMARY, fault })
+}
+
 /// Operators who say the same within a moment, or give a roll back up: drawn from a stream of their own, so that the other faults of a seed
 /// stay as they are.
 pub(super) fn take_back_twice(plan: &mut Vec<Planned>, random: &mut Stream) {

@@ -33,6 +33,8 @@ const NEARLY_ENDED: std::time::Duration = std::time::Duration::from_secs(7200);
 struct Known {
     decisions: Decisions,
     revoked: BTreeMap<Serial, Timestamp>,
+    /// Then a question without the client's certificate may be denied, and the workloads send none.
+    has_revoked_issuers: bool,
     tokens: BTreeSet<AccessorId>,
 }
 
@@ -154,6 +156,8 @@ const fn is_about_decisions(command: &Command) -> bool {
             | Command::PutServiceIntentions { .. }
             | Command::DeleteServiceIntentions { .. }
             | Command::RevokeLeaf { .. }
+            | Command::RevokeIssuer { .. }
+            | Command::RevokeRoot { .. }
             | Command::PutToken { .. }
             | Command::BootstrapAcl { .. }
             | Command::DeleteToken { .. }
@@ -166,6 +170,7 @@ impl Known {
         Self {
             decisions: Decisions::of(state),
             revoked: state.revocations().all().map(|revoked| (revoked.serial, revoked.until)).collect(),
+            has_revoked_issuers: state.revoked_issuers().count() > 0,
             tokens: state.acl().tokens().map(|token| token.accessor).collect(),
         }
     }
@@ -174,6 +179,7 @@ impl Known {
     fn may_answer(&self, question: &Question, by_default: bool, now: Timestamp) -> BTreeSet<bool> {
         let by_intentions = self.decisions.allows(&question.source, &question.destination, by_default);
         match question.serial.and_then(|serial| self.revoked.get(&serial)) {
+            None if self.has_revoked_issuers => BTreeSet::from([false, by_intentions]),
             None => BTreeSet::from([by_intentions]),
             Some(until) if *until > now.plus(NEARLY_ENDED) => BTreeSet::from([false]),
             Some(_) => BTreeSet::from([false, by_intentions]),
@@ -191,6 +197,7 @@ mod tests {
         let known = |is_allowed| Known {
             decisions: Decisions::one("web", "db", is_allowed),
             revoked: BTreeMap::new(),
+            has_revoked_issuers: false,
             tokens: BTreeSet::new(),
         };
         let known = VecDeque::from([(1_000_000, known(true)), (2_000_000, known(false))]);
@@ -220,6 +227,7 @@ mod tests {
         let known = Known {
             decisions: Decisions::one("web", "db", true),
             revoked: BTreeMap::from([(serial, Timestamp(u64::MAX))]),
+            has_revoked_issuers: false,
             tokens: BTreeSet::new(),
         };
         let mut question = Question { source: "web".into(), destination: "db".into(), serial: Some(serial) };

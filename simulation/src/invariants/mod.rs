@@ -44,6 +44,7 @@ mod situations;
 mod stale_leader_harmless;
 mod state_machine_keys;
 mod state_machine_safety;
+mod stolen_keys_are_given_up;
 pub mod stores;
 #[cfg(test)]
 mod testing;
@@ -150,6 +151,7 @@ impl Datacenter {
             Box::new(log_time_monotonic::LogTimeMonotonic::default()),
             Box::new(nothing_ends_early::NothingEndsEarly),
             Box::new(every_voter_can_unseal::EveryVoterCanUnseal::default()),
+            Box::new(stolen_keys_are_given_up::StolenKeysAreGivenUp::default()),
             Box::new(login_is_reviewed::LoginIsReviewed),
             Box::new(dns_names_are_own::DnsNamesAreOwn::default()),
             Box::new(no_reissue_storm::NoReissueStorm::default()),

@@ -33,6 +33,8 @@ impl Invariant for PruneAfterDependants {
         }
         let mut gone = applied.before.roots(Ca::Mesh).bundle();
         gone.retain(|root| applied.after.roots(Ca::Mesh).find(&root.made.id).is_none());
+        // The other datacenters follow the primary's revocation.
+        gone.retain(|root| !scene.shared.book().generations.is_given_up(&root.made.id));
         for root in gone.iter().filter(|root| !is_revoked(applied, &root.made.id)) {
             if let Some(text) = living_leaf(scene, &root.made.id) {
                 scene.shared.violate(NAME, format!("entry {} drops root {}: {text}", applied.index, root.made.id));

@@ -6,7 +6,7 @@ use carrack_authority::{
     State,
     acl::{self, Policy, Token},
     federation::{Datacenter, Table},
-    id::{FeatureLevel, Revision},
+    id::{FeatureLevel, KeyId, Revision},
     intention::Intention,
     levels::{
         ROLES, SERVICE_NAMES,
@@ -145,9 +145,12 @@ pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, rea
             other_key(&revoked(primary), &revoked(secondary)).map(|serial| format!("the revocation of {serial}"))
         }
         Table::RevokedIssuers => {
+            // One goes with its root, of which the secondary hears in another table.
+            let has = |state: &State, root: &KeyId| state.roots(Ca::Mesh).find(root).is_some();
+            let is_leaving = |root: &KeyId| has(secondary, root) && !has(primary, root);
             let now = primary.now().max(secondary.now());
             let revoked = |state: &State| -> BTreeMap<_, _> {
-                let revoked = state.revoked_issuers().all().filter(|revoked| revoked.until >= now);
+                let revoked = state.revoked_issuers().all().filter(|it| it.until >= now && !is_leaving(&it.root));
                 revoked.map(|it| (it.issuer, it.clone())).collect()
             };
             other_key(&revoked(primary), &revoked(secondary)).map(|issuer| format!("the revoked issuer {issuer}"))

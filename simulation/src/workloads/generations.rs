@@ -1,6 +1,6 @@
 //! Which root came after which, and since which revision of each datacenter it is in the bundle. The bridge is one generation deep: a
 //! verifier without an agent holds through one rotation after it has fetched its bundle, and through no second one. A root without a
-//! bridge is good where it is in the bundle.
+//! bridge is good where it is in the bundle. A compromised root leaves it before its leaves have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +22,7 @@ pub(crate) struct Generations {
     published: BTreeMap<(usize, KeyId), Revision>,
     former: BTreeMap<KeyId, KeyId>,
     without_bridge: BTreeSet<KeyId>,
+    given_up: BTreeSet<KeyId>,
     begins: BTreeMap<KeyId, Timestamp>,
 }
 
@@ -32,6 +33,10 @@ impl Generations {
             self.note_published(datacenter, root.made.id, root.created);
             self.begins.insert(root.made.id, root.made.not_before);
         }
+        let former = before.roots(Ca::Mesh).bundle().into_iter().map(|root| root.made.id);
+        let compromised = former.filter(|root| before.tainted(root).is_some_and(|it| it.is_compromised));
+        self.given_up
+            .extend(compromised.filter(|root| datacenter == PRIMARY && after.roots(Ca::Mesh).find(root).is_none()));
         let active = |state: &State| state.roots(Ca::Mesh).active().map(|root| root.made.id);
         // A secondary may leave activations out.
         if let (PRIMARY, Some(former), Some(active)) = (datacenter, active(before), active(after))
@@ -52,6 +57,11 @@ impl Generations {
         self.without_bridge.contains(root) && published.is_none_or(|published| revision < *published)
     }
 
+    /// Whether the primary has taken a root out of the bundle as a compromised one.
+    pub(crate) fn is_given_up(&self, root: &KeyId) -> bool {
+        self.given_up.contains(root)
+    }
+
     /// When a root begins that is or was in a bundle.
     pub(crate) fn begin_of(&self, root: &KeyId) -> Option<Timestamp> {
         self.begins.get(root).copied()
@@ -65,11 +75,13 @@ impl Generations {
         self.former.entry(active).or_insert(former);
     }
 
-    /// [`Self::is_too_old`] for the leaf that is served with this chain.
+    /// [`Self::is_too_old`] for the leaf that is served with this chain. No bundle is good for one whose root was given up.
     pub(crate) fn is_too_old_for(&self, datacenter: usize, revision: Revision, chain: &[Der]) -> bool {
         let signer = |place: usize| CertificateFacts::read(chain.get(place)?.as_bytes()).ok()?.authority_key_id;
         // Above the issuer comes the bridge, if there is one.
-        signer(0).is_some_and(|root| self.is_too_old(datacenter, revision, &root, signer(1).as_ref()))
+        signer(0).is_some_and(|root| {
+            self.is_given_up(&root) || self.is_too_old(datacenter, revision, &root, signer(1).as_ref())
+        })
     }
 
     /// Whether a bundle of this revision of a datacenter is from before the root above a leaf, and from before the one that signed the

@@ -2,7 +2,12 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{State, issuer::Issuer, time::Timestamp};
+use carrack_authority::{
+    State,
+    issuer::Issuer,
+    plan::compromise::{Response, Waits, respond},
+    time::Timestamp,
+};
 use carrack_raft::Role;
 use carrack_roles::server::context::Context;
 
@@ -81,9 +86,12 @@ fn rests(shared: &Shared, datacenter: usize) -> bool {
         && running.iter().all(|context| has_renewed(context, shared.clock.now()))
 }
 
-/// Whether every rotation has come to its end (the liveness of `rotation_resumes`). One waits while nothing may be issued.
+/// Whether every rotation has come to its end (the liveness of `rotation_resumes`). One waits while nothing may be issued. The leader is done
+/// with each server in other hands too, unless it needs an operator, or the hour in which the clocks are doubted.
 fn is_rotated(state: &State) -> bool {
-    state.is_halted() || (state.rotation().is_none() && state.heard_activation().is_none())
+    let mut next = state.compromised_servers().map(|server| respond(state, server));
+    let has_responded = next.all(|it| matches!(it, Response::Wait(Waits::Clocks | Waits::Room)));
+    state.is_halted() || (state.rotation().is_none() && state.heard_activation().is_none() && has_responded)
 }
 
 /// Whether a server's issuer and its server certificate have more than a third of their lives left: both are renewed at half life.
