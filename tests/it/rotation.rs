@@ -276,7 +276,7 @@ fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
         }
     });
     let third = wait_for_bundle_without(&client, &[first, &second]);
-    assert!(leads_to(&expect_leaf(&client, "web"), &third));
+    assert!(leads_to(&wait_for_leaf_under(&client, "web", &third), &third));
 }
 
 /// What its own operator has to do first is said, and nothing is rotated before.
