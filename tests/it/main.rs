@@ -10,6 +10,7 @@ mod agent_reads;
 mod bad_input;
 mod clocks;
 mod command_line;
+mod compromise;
 mod consul_api;
 mod dev;
 mod disk_space;

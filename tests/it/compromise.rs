@@ -1,0 +1,174 @@
+//! A server falls into other hands and is revoked: its issuers, its membership and each root that it had go.
+
+use carrack_authority::key::Der;
+use carrack_tests::{cluster::Cluster, http::Http, wait, wan::Wan};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::{
+    agent::{ROOTS, agent, expect_leaf},
+    rotation::{BUNDLE, carrack, leads_to, roots, rotate, status, wait_for_leaf_under, wait_until_over},
+};
+
+const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
+
+/// Waits until a rotation because of a compromised server has finished, and answers its id. The leader begins it by itself, and it can be
+/// over in half a second: an answer of `ca revoke` names it only while it runs.
+#[track_caller]
+fn wait_until_led_away(cluster: &Cluster) -> u64 {
+    wait::until("a finished rotation because of the server", || {
+        let status = status(cluster.any(), &cluster.token)?;
+        let last = &status["LastRotation"];
+        let is_finished = last["Cause"] == "a server is compromised" && last["Phase"] == "finished";
+        last["ID"].as_u64().filter(|_| is_finished).ok_or_else(|| status.to_string())
+    })
+}
+
+/// Waits until the bundle has one root, which is none of these, and answers it.
+#[track_caller]
+fn wait_for_bundle_without(client: &Http, gone: &[&Der]) -> Der {
+    wait::until("the bundle without the roots of before", || match &roots(client, ROOTS)[..] {
+        [(true, root)] if !gone.contains(&root) => Ok(root.clone()),
+        bundle => Err(format!("{} roots", bundle.len())),
+    })
+}
+
+/// Removes `b`. On a busy machine the command may end before the removal does; only by its id is a removed server found again.
+#[track_caller]
+fn remove_second(cluster: &Cluster) {
+    wait::until("the removal of the server", || {
+        cluster.any().carrack(&cluster.token, &["members", "remove", "2"]).output_or_reason()
+    });
+}
+
+/// Whoever has a server has its issuer's key and, in the primary, the root's.
+#[test]
+fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
+    let cluster = Cluster::form(3);
+    let directory = TempDir::new().expect("a temporary directory");
+    let agent = agent(&cluster, "n1", &directory);
+    let client = agent.client().with_token(&cluster.token);
+    let before: Vec<Value> = (0..6).map(|number| expect_leaf(&client, &format!("service-{number}"))).collect();
+    let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("one root") };
+    let unknown = cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "nobody"]).run();
+    assert_eq!(unknown.code, Some(2), "{}", unknown.errors);
+    assert!(unknown.errors.contains("has this name or id"), "{}", unknown.errors);
+    let elsewhere = cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "dc9/3"]).run();
+    assert!(elsewhere.errors.contains("no datacenter `dc9` is known"), "{}", elsewhere.errors);
+
+    let arguments = ["ca", "revoke", "--server", "b", "--reason", "stolen", "--format", "json"];
+    // On a busy machine the command may end before the removal does, and says so: the same may be said again.
+    let revoked = wait::until("the removal of the server", || {
+        let said = cluster.any().command(&cluster.token, &arguments).run();
+        wait::holds(!said.errors.contains("is not removed yet"), || said.errors.clone()).map(|()| said.expect_json())
+    });
+    let members = carrack(&cluster, &["members", "list", "--format", "json"]);
+    assert!(members.as_array().is_some_and(|all| all.iter().all(|it| it["NodeName"] != "b")), "{members}");
+    let issuers = carrack(&cluster, &["ca", "revoked", "--format", "json"]);
+    // With the root that was above it, the record goes: on a busy machine that may have been before the question.
+    let is_over =
+        roots(&cluster.any().client().with_token(&cluster.token), BUNDLE).iter().all(|(_, root)| root != former);
+    assert!(issuers[0]["Reason"] == "stolen" || is_over, "{issuers}");
+    let id = wait_until_led_away(&cluster);
+    assert!(revoked["Rotation"].is_null() || revoked["Rotation"] == id, "rotation {id}: {revoked}");
+    let new = &wait_for_bundle_without(&client, &[former]);
+    for (number, before) in before.iter().enumerate() {
+        let leaf = expect_leaf(&client, &format!("service-{number}"));
+        assert!(leads_to(&leaf, new) && !leads_to(&leaf, former), "nothing leads from the one that it had");
+        assert!(!leads_to(before, new));
+    }
+    let again = carrack(&cluster, &["ca", "revoke", "--server", "dc1/2", "--format", "json"]);
+    assert_eq!((&again["Rotation"], &again["IsMember"]), (&Value::Null, &false.into()), "{again}");
+}
+
+/// The root's key is sealed to a server from its admission on, and stays on its disk after its last issuer has ended.
+#[test]
+fn a_compromised_server_without_an_issuer_costs_the_root_too() {
+    let wan = Wan::new(std::time::Duration::from_millis(5));
+    let mut primary = Cluster::form_primary(1, &wan);
+    let _secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let client = primary.any().client().with_token(&primary.token);
+    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    primary.any().carrack(&primary.token, &["ca", "halt"]).expect_output();
+    primary.start_joining("b");
+    primary.wait_until_voting("b");
+    remove_second(&primary);
+    primary.any().carrack(&primary.token, &["ca", "unhalt"]).expect_output();
+
+    // The secondary holds the rotation up, so the command finds it running whenever it is said.
+    wan.cut();
+    let revoke = || carrack(&primary, &["ca", "revoke", "--server", "b", "--format", "json"]);
+    let (first, again) = (revoke(), revoke());
+    assert_eq!(first["Issuers"], serde_json::json!([]), "{first}");
+    assert!(first["Rotation"].is_u64() && again["Rotation"] == first["Rotation"], "{first} {again}");
+    wan.heal();
+    assert_eq!(first["Rotation"], wait_until_led_away(&primary));
+    wait_for_bundle_without(&client, &[former]);
+    assert_eq!(revoke()["Rotation"], Value::Null, "it has never had the new root");
+}
+
+/// A retired root stays for as long as a leaf under it lives, and its key is sealed to the servers for a roll back.
+#[test]
+fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
+    let cluster = Cluster::form(2);
+    let client = cluster.any().client().with_token(&cluster.token);
+    let [(true, first)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    expect_leaf(&client, "web");
+    let id = rotate(&cluster, &[]);
+    assert_eq!(wait_until_over(&cluster, id), "finished");
+    let (_, second) = roots(&client, BUNDLE).into_iter().find(|(is_active, _)| *is_active).expect("an active root");
+    wait_for_leaf_under(&client, "web", &second);
+    assert_eq!(roots(&client, BUNDLE).len(), 2, "the first leaf has not ended");
+
+    remove_second(&cluster);
+    // The leader and each of these want to replace the server CA's root: one does, and none fails for that.
+    let commands = [(); 4].map(|()| cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "b"]));
+    std::thread::scope(|scope| {
+        for command in commands {
+            scope.spawn(|| command.run().expect_output());
+        }
+    });
+    let third = wait_for_bundle_without(&client, &[first, &second]);
+    assert!(leads_to(&wait_for_leaf_under(&client, "web", &third), &third));
+}
+
+/// What its own operator has to do first is said, and nothing is rotated before.
+#[test]
+fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
+    let wan = Wan::new(std::time::Duration::from_millis(5));
+    let primary = Cluster::form_primary(1, &wan);
+    let secondary = Cluster::form_secondary(2, "dc2", &primary);
+    let client = secondary.any().client().with_token(&secondary.token);
+    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    let revoke = |flags: &[&str]| {
+        let arguments = [&["ca", "revoke", "--server", "dc2/2"][..], flags].concat();
+        primary.any().command(&primary.token, &arguments).run()
+    };
+    // No name is looked up among the primary's servers: its `a` has the id of the secondary's.
+    let by_name = serde_json::json!({ "Datacenter": "dc2", "NodeName": "a" });
+    let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
+    assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
+    let first = revoke(&[]).expect_output();
+    assert!(first.contains("1 issuers of server 2 of dc2") && first.contains("carrack members remove 2"), "{first}");
+    assert!(first.contains("`carrack ca revoke --server 2` in dc2"), "{first}");
+    wait::until("the secondary to have heard of it", || {
+        let revoked = client.read("/v1/carrack/issuer-revocations")?;
+        wait::holds(revoked.as_array().is_some_and(|all| all.len() == 1), || revoked.to_string())
+    });
+    wait::until("the primary to refuse it another issuer", || {
+        let is_refused = secondary.servers.iter().any(|it| it.log().contains("an operator has revoked the server"));
+        wait::holds(is_refused, || "no server of the secondary has logged that".into())
+    });
+    let again = revoke(&["--format", "json"]).expect_json();
+    assert_eq!((&again["IsMember"], &again["Rotation"]), (&true.into(), &Value::Null), "{again}");
+
+    remove_second(&secondary);
+    wait_until_led_away(&primary);
+    let last = revoke(&["--format", "json"]).expect_json();
+    assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");
+    for cluster in [&primary, &secondary] {
+        wait_for_bundle_without(&cluster.any().client().with_token(&cluster.token), &[former]);
+    }
+    let there = secondary.any().carrack(&secondary.token, &["ca", "revoke", "--server", "2"]).expect_output();
+    assert!(there.contains("The server CA of this datacenter has a new root"), "{there}");
+}
