@@ -172,3 +172,24 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
     let there = secondary.any().carrack(&secondary.token, &["ca", "revoke", "--server", "2"]).expect_output();
     assert!(there.contains("The server CA of this datacenter has a new root"), "{there}");
 }
+
+/// Commands start too far apart to meet each time: these requests are let go together.
+#[test]
+fn of_those_who_replace_the_server_ca_after_a_removal_one_does_and_none_fails() {
+    const ASKING: usize = 16;
+    let cluster = Cluster::form(2);
+    remove_second(&cluster);
+    let (together, body) = (std::sync::Barrier::new(ASKING), serde_json::json!({ "RemovedNodeID": 2 }));
+    let clients = [(); ASKING].map(|()| cluster.any().client().with_token(&cluster.token));
+    let ask = |client: Http| {
+        together.wait();
+        let answer = client.send("PUT", "/v1/carrack/ca/server-ca-rotation", Some(&body)).expect("it answers");
+        assert_eq!(answer.status, 200, "{}", answer.body);
+        answer.json()
+    };
+    let answers = std::thread::scope(|scope| {
+        clients.map(|client| scope.spawn(|| ask(client))).map(|asking| asking.join().expect("it is not refused"))
+    });
+    assert_eq!(answers.iter().filter(|answer| answer["IsNew"] == true).count(), 1, "{answers:?}");
+    assert!(answers.iter().all(|answer| answer["RootID"] == answers[0]["RootID"]), "{answers:?}");
+}
