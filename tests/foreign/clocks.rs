@@ -2,11 +2,10 @@
 
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
-use carrack_tests::{binary, cluster::Cluster, openssl::expect_openssl, server::Start, wait};
+use carrack_tests::{binary, cluster::Cluster, openssl::expect_openssl, script, server::Start, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -26,13 +25,12 @@ impl Clock {
         clock.set(offset);
         let library = std::env::var(LIBRARY_VARIABLE).unwrap_or_else(|_| LIBRARY.into());
         assert!(Path::new(&library).exists(), "no {library}: `apt install faketime`, or name it in {LIBRARY_VARIABLE}");
-        let script = format!(
-            "#!/bin/sh\nexport FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_NO_CACHE=1 FAKETIME_TIMESTAMP_FILE='{}'\nLD_PRELOAD='{library}' exec '{}' \"$@\"\n",
+        let lines = format!(
+            "export FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_NO_CACHE=1 FAKETIME_TIMESTAMP_FILE='{}'\nLD_PRELOAD='{library}' exec '{}' \"$@\"",
             clock.file().display(),
             binary::carrack().display()
         );
-        fs::write(clock.program(), script).expect("a script can be written");
-        fs::set_permissions(clock.program(), fs::Permissions::from_mode(0o755)).expect("a script can be made one");
+        script::write(&clock.program(), &lines);
         clock
     }
 

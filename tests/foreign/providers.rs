@@ -3,7 +3,6 @@
 
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -11,7 +10,7 @@ use std::{
 
 use carrack_tests::{
     agent::Agent, binary, cluster::Cluster, foreign::Python, http::Http, mesh::Mesh, openssl::expect_openssl, program,
-    vault_server::VaultServer, wait,
+    script, vault_server::VaultServer, wait,
 };
 use serde_json::{Value, json};
 
@@ -170,9 +169,7 @@ impl Hsm {
         let (pin, program) = (directory.join("pin"), directory.join("carrack-with-hsm"));
         fs::write(&pin, format!("{PIN}\n")).expect("a file can be written");
         let (configuration, carrack) = (configuration.display(), binary::carrack().display());
-        let script = format!("#!/bin/sh\nSOFTHSM2_CONF='{configuration}' exec '{carrack}' \"$@\"\n");
-        fs::write(&program, script).expect("a file can be written");
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("it can be made executable");
+        script::write(&program, &format!("SOFTHSM2_CONF='{configuration}' exec '{carrack}' \"$@\""));
         Self { program, pin }
     }
 }

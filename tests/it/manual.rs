@@ -1,13 +1,13 @@
 //! The shell blocks of the README and of `docs/servers.md`, run as they stand: what a reader types first must work.
 
 use std::{
-    fs::{self, File, Permissions},
-    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
+    fs::{self, File},
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Child, Stdio},
 };
 
-use carrack_tests::{binary, command::Carrack, ports::free_offset, wait};
+use carrack_tests::{binary, command::Carrack, ports::free_offset, script, wait};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
@@ -40,11 +40,10 @@ impl Terminal {
         // `cargo run --release -- ...` is the binary under test; `dev` is smaller here, and leaves the ports to others.
         let offset = free_offset(&DEV_PORTS);
         let cargo = format!(
-            "#!/bin/sh\nset -e\n[ \"$1 $2 $3\" = 'run --release --' ]\nshift 3\n\
-             [ \"$1\" != dev ] || set -- \"$@\" --servers 1 --port-offset {offset}\nexec carrack \"$@\"\n"
+            "set -e\n[ \"$1 $2 $3\" = 'run --release --' ]\nshift 3\n\
+             [ \"$1\" != dev ] || set -- \"$@\" --servers 1 --port-offset {offset}\nexec carrack \"$@\""
         );
-        fs::write(programs.join("cargo"), cargo).expect("a file can be written");
-        fs::set_permissions(programs.join("cargo"), Permissions::from_mode(0o755)).expect("a mode can be set");
+        script::write(&programs.join("cargo"), &cargo);
         Self { directory }
     }
 

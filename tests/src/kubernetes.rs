@@ -4,9 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    fs::{self, Permissions},
     net::SocketAddr,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -27,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use uuid::Uuid;
 
-use crate::{binary, http::runtime};
+use crate::{binary, http::runtime, script};
 
 /// For whom tokens are that name nobody.
 const OWN_AUDIENCE: &str = "https://kubernetes.default.svc.cluster.local";
@@ -212,18 +210,15 @@ impl Kubernetes {
     pub fn pod(&self, files: &Path) -> PathBuf {
         let program = files.with_extension("pod");
         let user = if geteuid().is_root() { "" } else { "--user --map-root-user " };
-        let script = format!(
-            "#!/bin/sh
-export KUBERNETES_SERVICE_HOST={} KUBERNETES_SERVICE_PORT={}
-exec unshare --mount --propagation private {user}sh -c '{IN_POD}' '{}' '{}' \"$@\"
-",
+        let lines = format!(
+            "export KUBERNETES_SERVICE_HOST={} KUBERNETES_SERVICE_PORT={}
+exec unshare --mount --propagation private {user}sh -c '{IN_POD}' '{}' '{}' \"$@\"",
             self.address.ip(),
             self.address.port(),
             files.display(),
             binary::carrack().display()
         );
-        fs::write(&program, script).expect("a file can be written");
-        fs::set_permissions(&program, Permissions::from_mode(0o700)).expect("a file of our own has any mode");
+        script::write(&program, &lines);
         program
     }
 

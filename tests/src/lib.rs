@@ -27,6 +27,7 @@ pub mod raw;
 pub mod released;
 pub mod renewal;
 pub mod resets;
+pub mod script;
 pub mod server;
 pub mod small_disk;
 pub mod socket;

@@ -3,14 +3,14 @@
 use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Read, Write},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
 use rustix::{fs::statvfs, process::geteuid};
 
-use crate::binary;
+use crate::{binary, script};
 
 /// Mounts, says so, and stays until its standard input ends.
 const HOLD: &str = "mount -t tmpfs -o size=\"$1\",mode=700 carrack-test \"$0\" && echo mounted && exec cat";
@@ -54,13 +54,8 @@ impl SmallDisk {
         }
         let user = if is_root { "" } else { "--user --preserve-credentials " };
         let program = place.with_extension("carrack");
-        let script = format!(
-            "#!/bin/sh\nexec nsenter --target {} --mount {user}-- '{}' \"$@\"\n",
-            holder.id(),
-            binary::carrack().display()
-        );
-        fs::write(&program, script).expect("a file can be written");
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).expect("a file of our own has any mode");
+        let (target, carrack) = (holder.id(), binary::carrack().display());
+        script::write(&program, &format!("exec nsenter --target {target} --mount {user}-- '{carrack}' \"$@\""));
         Self { holder, place: place.into(), program }
     }
 
