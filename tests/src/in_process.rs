@@ -115,8 +115,9 @@ impl Place {
     pub async fn start(&mut self, start: Start) -> anyhow::Result<()> {
         // A program that another test starts has the files of this process until it runs, and with them the lock of a server that was stopped.
         let lock = self.config.data_dir.join("lock");
-        until("nobody uses its data directory", || File::open(&lock).map_or(true, |file| file.try_lock().is_ok()))
-            .await?;
+        // Unlocked, not only closed: such a program may have this file too.
+        let is_unused = |file: File| file.try_lock().is_ok() && file.unlock().is_ok();
+        until("nobody uses its data directory", || File::open(&lock).map_or(true, is_unused)).await?;
         // A test's runtime that ends takes a server's tasks one by one; that must not end the process of the other tests.
         let name = self.name.clone();
         let fatal: Fatal = Arc::new(move |reason| tracing::error!("server {name} cannot go on: {reason}"));

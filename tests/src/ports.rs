@@ -2,12 +2,14 @@
 
 use std::{
     collections::BTreeSet,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::SocketAddr,
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicU16, Ordering},
     },
 };
+
+use tokio::net::TcpSocket;
 
 /// Below the range that the kernel gives to outgoing connections, so that none of them sits on a stopped server's port.
 const FIRST: u16 = 12_000;
@@ -26,9 +28,8 @@ pub fn free_address() -> SocketAddr {
     for _ in 0..COUNT {
         let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
         let offset = u16::try_from((start + step) * 2 % u32::from(COUNT)).expect("it is below COUNT");
-        let address = SocketAddr::from(([127, 0, 0, 1], FIRST + offset));
-        if TcpListener::bind(address).is_ok() {
-            return address;
+        if is_free(FIRST + offset) {
+            return on_loopback(FIRST + offset);
         }
     }
     panic!("no port from {FIRST} to {} is free", FIRST + COUNT)
@@ -45,17 +46,49 @@ pub fn free_offset(ports: &[u16]) -> u16 {
     // Test processes that run side by side begin at different places.
     let start = std::process::id().wrapping_mul(331) % u32::from(room);
     let offsets = (0..room).map(|step| u16::try_from((start + u32::from(step)) % u32::from(room)));
-    let is_free = |port: u16| !given.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let is_left = |port: u16| !given.contains(&port) && is_free(port);
     let mut offsets = offsets.map(|offset| offset.expect("it is below a port's number"));
-    let found = offsets.find(|offset| ports.iter().all(|port| is_free(port + offset)));
+    let found = offsets.find(|offset| ports.iter().all(|port| is_left(port + offset)));
     let found = found.expect("one offset is free");
     given.extend(ports.iter().map(|port| port + found));
     found
 }
 
+/// Binds without listening. A child that another test starts has this socket until its own program runs, and a socket that listens would keep a
+/// server from the port for that long.
+fn is_free(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().expect("a socket can be made");
+    socket.set_reuseaddr(true).expect("a socket takes this option");
+    socket.bind(on_loopback(port)).is_ok()
+}
+
+fn on_loopback(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::{net::TcpListener, process::Command, thread};
+
     use super::*;
+
+    #[test]
+    fn an_address_is_free_at_once_while_other_threads_start_programs() {
+        let start = || (0..100).for_each(|_| assert!(Command::new("true").status().expect("it starts").success()));
+        thread::scope(|threads| {
+            let starting = [(); 4].map(|()| threads.spawn(start));
+            // Each port once: this test's own listeners reach those programs too.
+            for _ in (0..1000).take_while(|_| starting.iter().any(|thread| !thread.is_finished())) {
+                TcpListener::bind(free_address()).expect("nobody listens there");
+            }
+        });
+    }
+
+    #[test]
+    fn a_port_on_which_somebody_listens_is_not_free() {
+        let listener = TcpListener::bind(free_address()).expect("nobody listens there");
+        assert!(!is_free(listener.local_addr().expect("it has an address").port()));
+    }
 
     #[test]
     fn no_address_is_given_twice() {

@@ -199,7 +199,7 @@ pub enum Telling {
 
 impl Telling {
     /// Tells it.
-    pub(super) async fn tell(&self) -> Result<(), TellError> {
+    pub async fn tell(&self) -> Result<(), TellError> {
         match self {
             Self::Run(command) => command.run().await,
             Self::Signal(signal) => signal.send(),
@@ -236,35 +236,6 @@ mod tests {
         assert_eq!(words("nginx -t && nginx -s reload"), Err(BadTelling::ForShell("&&")));
         for text in ["nginx -t; nginx -s reload", "nginx -t ; nginx -s reload", "nginx -s reload;"] {
             assert_eq!(words(text), Err(BadTelling::ForShell(";")), "{text}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_command_that_fails_or_is_none_is_named() {
-        let told = |text: &str| Telling::Run(text.parse().expect("a command"));
-        told("true").tell().await.expect("it ends well");
-        let failed = told("sh -c 'exit 3'").tell().await.expect_err("it fails");
-        assert_eq!(failed.to_string(), "the command `sh -c 'exit 3'` ended with exit status: 3");
-        assert!(matches!(told("no-such-program x").tell().await, Err(TellError::NotStarted(..))));
-    }
-
-    #[tokio::test]
-    async fn a_signal_goes_to_the_one_process_of_its_file() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let file = directory.path().join("pid");
-        let told = Telling::Signal(format!("USR1:{}", file.display()).parse().expect("a signal"));
-        assert!(matches!(told.tell().await, Err(TellError::NoProcess(_, Some(_)))), "no file is there");
-        for text in ["", "0", "-1", "x", "1 2"] {
-            fs::write(&file, text).expect("it is written");
-            assert!(matches!(told.tell().await, Err(TellError::NoProcess(_, None))), "{text}");
-        }
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("it starts");
-        fs::write(&file, format!("{}\nmore\n", child.id())).expect("it is written");
-        told.tell().await.expect("it is sent");
-        let ended = child.wait().expect("it ends");
-        assert_eq!(std::os::unix::process::ExitStatusExt::signal(&ended), Some(Signal::USR1.as_raw()));
-        for text in ["HUP", "HUP:", "KILL:/run/a.pid", "hup:/run/a.pid", "1:/run/a.pid"] {
-            assert_eq!(text.parse::<SignalTo>(), Err(BadTelling::NoSignal), "{text}");
         }
     }
 }
