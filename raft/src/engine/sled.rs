@@ -7,10 +7,11 @@ mod own_syncs;
 mod synchronous;
 
 use std::{
-    fs::{DirBuilder, File},
+    fs::{DirBuilder, File, TryLockError},
     os::unix::fs::DirBuilderExt,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
@@ -29,6 +30,9 @@ const PART_BYTES_MAX: usize = VALUE_BYTES_MAX - PART_HEADER_BYTES;
 const CACHE_BYTES: u64 = 16 << 20;
 /// How often sled flushes by itself, in milliseconds; we flush at every commit.
 const FLUSH_EVERY_MS: u64 = 1000;
+/// How often, and with which pause, a locked database is tried: for 10 s.
+const LOCK_TRIES_MAX: u32 = 1000;
+const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The log in a sled database.
 pub struct SledEngine {
@@ -46,6 +50,7 @@ impl SledEngine {
         let damaged = |reason: String| EngineError::Unreadable { path: path.display().to_string(), reason };
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
         made.map_err(|error| broken(error.to_string()))?;
+        wait_until_closed(path).map_err(|error| broken(error.to_string()))?;
         order_writes(path);
         // sled panics on some damage; nothing of it stays after a panic here.
         let opened = catch_unwind(AssertUnwindSafe(|| open_database(path)));
@@ -328,6 +333,21 @@ fn order_writes(path: &Path) -> Option<String> {
          carrack the system call seccomp, or move the data directory to ext4 or xfs",
         path.display()
     ))
+}
+
+/// Waits for the lock of a database that was dropped a moment ago: a thread of sled's pool may still hold its file, and sled tries the lock once.
+/// sled reports a lock that stays, and a file that cannot be opened or locked.
+fn wait_until_closed(path: &Path) -> std::io::Result<()> {
+    let Ok(file) = File::open(path.join("db")) else { return Ok(()) };
+    for _ in 0..LOCK_TRIES_MAX {
+        match file.try_lock() {
+            // Closing would not do: a child that another thread starts shares the descriptor until its own program runs.
+            Ok(()) => return file.unlock(),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_PAUSE),
+            Err(TryLockError::Error(_)) => break,
+        }
+    }
+    Ok(())
 }
 
 fn open_database(path: &Path) -> sled::Result<(sled::Db, sled::Tree, sled::Tree)> {

@@ -24,6 +24,19 @@ fn entries_of_every_size_come_back_as_they_were() {
 }
 
 #[test]
+fn a_database_opens_once_its_former_user_has_let_go_of_it() {
+    let (place, mut former) = engine();
+    former.append(&[entry(1, 10)]).unwrap();
+    let leaving = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(200));
+        drop(former);
+    });
+    let mut engine = SledEngine::open(place.path()).unwrap();
+    assert_eq!(engine.recover(None).unwrap(), [entry(1, 10)]);
+    leaving.join().unwrap();
+}
+
+#[test]
 fn truncating_and_purging_leave_what_is_between() {
     let (_place, mut engine) = engine();
     let entries: Vec<Indexed> = (1..=300).map(|index| entry(index, 5000)).collect();
