@@ -3,12 +3,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     pin::Pin,
     sync::{
         Arc, Condvar, Mutex,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering},
     },
     task::{Context, Poll},
     time::Duration,
@@ -25,7 +25,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_raft::{
-    Directory, Leadership, OpenError, PeerServer, Proposed, Replica, ReplicaOptions, ReplicaPorts, Tuning,
+    Directory, Leadership, OpenError, PeerServer, ProposeError, Proposed, Replica, ReplicaOptions, ReplicaPorts,
+    Tuning,
     engine::SledEngine,
     ports::{Answers, BoxedStream, Dialer, Entropy, NamedThreads, PeerDirectory, Refusal, WallClock, Workers},
 };
@@ -249,7 +250,9 @@ impl OwnRuntime {
 
 impl Drop for OwnRuntime {
     fn drop(&mut self) {
-        self.0.take().unwrap().shutdown_background();
+        // Waited for, so that its listener is closed; on a thread of its own, since no task may wait for a runtime.
+        let runtime = self.0.take().unwrap();
+        std::thread::spawn(move || drop(runtime)).join().unwrap();
     }
 }
 
@@ -269,6 +272,8 @@ pub(crate) struct Cluster {
     pub(crate) is_restored: bool,
     /// Whether they are told that the others are lost.
     pub(crate) is_survivor: bool,
+    /// An address of loopback that no other test has: servers go on dialling one that has ended, and another test could get its port.
+    host: Ipv4Addr,
 }
 
 pub(crate) fn quick() -> Tuning {
@@ -282,6 +287,7 @@ pub(crate) fn quick() -> Tuning {
 
 impl Cluster {
     pub(crate) fn new(tuning: Tuning) -> Self {
+        static CLUSTERS: AtomicU32 = AtomicU32::new(0);
         let started = Instant::now();
         let clock = |node| (node, SkewedClock { started, skew_ms: Arc::default() });
         Self {
@@ -292,6 +298,7 @@ impl Cluster {
             tuning,
             is_restored: false,
             is_survivor: false,
+            host: Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + CLUSTERS.fetch_add(1, Ordering::Relaxed)),
         }
     }
 
@@ -352,7 +359,7 @@ impl Cluster {
                 return Err(error);
             }
         };
-        let listener = runtime.run(TcpListener::bind("127.0.0.1:0")).await.unwrap();
+        let listener = runtime.run(TcpListener::bind((self.host, 0))).await.unwrap();
         self.world.addresses.lock().unwrap().insert(node, listener.local_addr().unwrap());
         let serving = serve(listener, replica.clone());
         runtime.run(async { drop(tokio::spawn(serving)) }).await;
@@ -424,7 +431,14 @@ impl Cluster {
     }
 
     pub(crate) async fn halt(&self, node: u64, halted: bool) -> Proposed {
-        self.replica(node).propose(Command::SetHalt { halted }, soon()).await.unwrap()
+        let deadline = soon();
+        loop {
+            match self.replica(node).propose(Command::SetHalt { halted }, deadline).await {
+                // A machine that stalls causes an election.
+                Err(ProposeError::OutcomeUnknown) if Instant::now() < deadline => {}
+                ended => return ended.unwrap(),
+            }
+        }
     }
 }
 

@@ -27,11 +27,12 @@ fn often() -> Tuning {
 
 async fn purged(cluster: &Cluster, node: u64) -> u64 {
     let replica = cluster.replica(node);
-    let mut turn = 0;
+    // The log is purged by the clock: how many writes pass until then depends on the disk.
+    let (mut turn, deadline) = (0, Instant::now() + Duration::from_secs(120));
     while replica.status().purged.is_none_or(|purged| purged < 40) {
         turn += 1;
         cluster.halt(node, turn % 2 == 0).await;
-        assert!(turn < 2000, "{:?}", replica.status());
+        assert!(Instant::now() < deadline, "{:?}", replica.status());
     }
     replica.status().purged.unwrap()
 }

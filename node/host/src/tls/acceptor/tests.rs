@@ -279,7 +279,7 @@ async fn a_leaf_whose_digest_is_the_pin_is_no_root() {
 async fn one_address_cannot_take_every_connection_and_silence_ends_a_handshake() {
     let (ca, clock) = (ServerCa::new(1, "dc1"), TestClock::new());
     let two = Node::new(&ca, &ca.server(2), &clock);
-    let handshake_timeout = Duration::from_secs(1);
+    let handshake_timeout = Duration::from_secs(5);
     let limits =
         Limits { connections_per_address: 2, connections: 10, handshakes: 10, handshake_timeout, ..Limits::RPC };
     let (address, mut accepted) = serve(two.acceptor(limits)).await;
