@@ -45,14 +45,17 @@ fn a_pod_logs_in_by_a_real_api_server_until_its_account_is_deleted() {
         "PublishServerCATo": ["shop"],
     }});
     // The reviewer may do nothing yet, and the refusal has what to apply.
-    let refused = put("/v1/acl/auth-method", &method);
+    // Where Kubernetes answers late, the method is written unchecked, with a note.
+    let refused = wait::until("a refusal", || {
+        let answer = put("/v1/acl/auth-method", &method);
+        wait::holds(answer.header("x-carrack-note").is_none(), || format!("{answer:?}")).map(|()| answer)
+    });
     let (_, resources) = refused.body.split_once("\n\n").expect("the resources follow the reason");
     kubernetes.apply(resources).expect("they can be applied as they stand");
-    let written = wait::until("the rights to count", || {
+    wait::until("the rights to count", || {
         let written = put("/v1/acl/auth-method", &method);
-        wait::holds(written.status == 200, || written.body.clone()).map(|()| written)
+        wait::holds(written.status == 200 && written.header("x-carrack-note").is_none(), || format!("{written:?}"))
     });
-    assert_eq!(written.header("x-carrack-note"), None, "{}", written.body);
     let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });
     assert_eq!(put("/v1/acl/binding-rule", &rule).status, 200);
 

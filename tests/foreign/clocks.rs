@@ -6,7 +6,6 @@ use std::{
 };
 
 use carrack_tests::{binary, cluster::Cluster, openssl::expect_openssl, script, server::Start, wait};
-use serde_json::Value;
 use tempfile::TempDir;
 
 /// Where Debian has it, and a variable for others.
@@ -61,14 +60,16 @@ fn expect_valid_at_once(cluster: &Cluster) {
     let place = tempfile::tempdir().expect("a temporary directory can be made");
     let out = place.path().join("leaf");
     let shown = out.display().to_string();
-    cluster.any().carrack(&cluster.token, &["leaf", "get", "web", "--out", &shown]).expect_output();
+    cluster.carrack(&["leaf", "get", "web", "--out", &shown]).expect_output();
     let path = |name: &str| out.join(name).display().to_string();
     let (roots, chain, leaf) = (path("roots.pem"), path("chain.pem"), path("web.pem"));
     expect_openssl(&["verify", "-CAfile", &roots, "-untrusted", &chain, &leaf]);
 }
 
-fn clock(cluster: &Cluster) -> Value {
-    cluster.any().carrack(&cluster.token, &["clock", "status", "--format", "json"]).expect_json()
+/// The year of the log's time.
+fn year(cluster: &Cluster) -> u32 {
+    let clock = cluster.carrack(&["clock", "status", "--format", "json"]).expect_json();
+    clock["LogTime"].as_str().and_then(|time| time.get(..4)?.parse().ok()).expect("a time begins with its year")
 }
 
 #[track_caller]
@@ -87,7 +88,7 @@ fn leaves_are_valid_at_once_after_every_clock_was_two_hours_ahead() {
     wrong.set_right();
     wait_until_ahead(&cluster, 7000..7300);
     expect_valid_at_once(&cluster);
-    let status = cluster.any().carrack(&cluster.token, &["status"]).expect_output();
+    let status = cluster.carrack(&["status"]).expect_output();
     assert!(status.contains("ahead of the servers' clocks, which were wrong for a while"), "{status}");
     assert_eq!(cluster.any().client().send("GET", "/readyz", None).expect("an answer").status, 200);
 }
@@ -98,7 +99,8 @@ fn after_years_nothing_is_issued_or_deleted_until_an_operator_sets_the_time_back
     let mut cluster = Cluster::form_of(&wrong.program(), 3);
     expect_valid_at_once(&cluster);
     let made = ["acl", "token", "create", "--description", "for a day", "--ttl", "24h", "--format", "json"];
-    let token = cluster.any().carrack(&cluster.token, &made).expect_json();
+    let token = cluster.carrack(&made).expect_json();
+    let began = year(&cluster);
     for server in &mut cluster.servers {
         server.stop();
     }
@@ -107,17 +109,18 @@ fn after_years_nothing_is_issued_or_deleted_until_an_operator_sets_the_time_back
         server.start(Start::Again);
     }
     cluster.leader();
-    let is_years_later = || clock(&cluster)["LogTime"].as_str().is_some_and(|time| time > "2028");
+    let is_years_later = || year(&cluster) >= began + 2;
     wait::until("the log's time to jump", || wait::holds(is_years_later(), || "it is as it was".into()));
     wrong.set_right();
     wait_until_ahead(&cluster, 799 * 86_400..801 * 86_400);
 
     let ready = cluster.any().client().send("GET", "/readyz", None).expect("an answer");
     assert!(ready.status == 503 && ready.body.contains("`carrack clock set-back`"), "{ready:?}");
-    let refused = cluster.any().carrack(&cluster.token, &["leaf", "get", "web", "--out", "/nowhere"]);
+    let refused = cluster.carrack(&["leaf", "get", "web", "--out", "/nowhere"]);
     assert!(refused.code == Some(1) && refused.errors.contains("`carrack clock set-back`"), "{refused:?}");
 
-    let back = cluster.any().carrack(&cluster.token, &["clock", "set-back"]).expect_output();
+    let back =
+        wait::until("a majority's clocks to answer", || cluster.carrack(&["clock", "set-back"]).output_or_reason());
     assert!(back.contains("agrees with the servers' clocks"), "{back}");
     for server in &mut cluster.servers {
         server.wait_until_ready();
@@ -129,5 +132,5 @@ fn after_years_nothing_is_issued_or_deleted_until_an_operator_sets_the_time_back
     });
     expect_valid_at_once(&cluster);
     let accessor = token["AccessorID"].as_str().expect("an id");
-    cluster.any().carrack(&cluster.token, &["acl", "token", "read", accessor]).expect_output();
+    cluster.carrack(&["acl", "token", "read", accessor]).expect_output();
 }

@@ -47,14 +47,8 @@ impl Host {
         self.agent.wait_until_ready();
     }
 
-    fn agent_token(&self, node: &str) -> String {
-        let arguments = ["token", "agent", "--node", node, "--format", "json"];
-        let made = self.cluster.any().carrack(&self.cluster.token, &arguments).expect_json();
-        made["Token"].as_str().expect("a token").to_owned()
-    }
-
     fn status(&self) -> Result<String, String> {
-        self.cluster.any().carrack(&self.cluster.token, &["status"]).output_or_reason()
+        self.cluster.carrack(&["status"]).output_or_reason()
     }
 
     #[track_caller]
@@ -72,7 +66,7 @@ impl Host {
 
     /// A new image for the same host: nothing of its disk is left, and it is called otherwise.
     fn rename(&mut self, node: &str, directory: &TempDir) {
-        self.token = self.agent_token(node);
+        self.token = self.cluster.agent_token(node);
         self.reboot();
         let said = format!("the join token in the command line is for `{node}`");
         assert!(self.agent.log().contains(&said), "{}", self.agent.log());
@@ -81,7 +75,7 @@ impl Host {
         (renamed.http, renamed.program) = (self.agent.http, self.agent.program.take());
         self.agent = renamed;
         self.start_agent();
-        self.cluster.any().carrack(&self.cluster.token, &["agent", "remove", "web-1"]).expect_output();
+        self.cluster.carrack(&["agent", "remove", "web-1"]).expect_output();
     }
 
     /// Another host is started from a copy of this one's disk, and made one of its own.
@@ -97,7 +91,7 @@ impl Host {
         self.wait_for_status("the status to name both", |status| status.contains("two processes run with"));
         assert!(clone.stop(), "the copy ends well");
         std::fs::remove_dir_all(&to).expect("a directory can be removed");
-        clone.start(Some(&self.agent_token("web-3")));
+        clone.start(Some(&self.cluster.agent_token("web-3")));
         clone.wait_until_ready();
         // The servers remember for a minute who has left them, and of which agents two processes ran for another one.
         wait::until_within("the status to name none", Duration::from_secs(180), || {
@@ -124,7 +118,9 @@ impl Host {
         for (former, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
             self.cluster.add(new);
             let last = self.cluster.servers.last().expect("it was just added");
-            last.carrack(&token, &["members", "remove", former]).expect_output();
+            // By its id, it can be asked for again after an election, and while the removal is under way.
+            let id = wait::until("its id", || self.cluster.servers[0].status(&token))["NodeId"].to_string();
+            wait::until("its removal", || last.carrack(&token, &["members", "remove", &id]).output_or_reason());
             self.cluster.server(former).kill();
             self.cluster.servers.retain(|server| server.name != former);
         }
@@ -139,9 +135,7 @@ fn the_workloads_of_a_host_notice_nothing_of_what_befalls_its_agent_and_its_serv
     let clock = Clock::wrong_by("+0");
     let mut agent = Agent::new("web-1", directory.path());
     agent.program = Some(clock.program());
-    let arguments = ["token", "agent", "--node", "web-1", "--format", "json"];
-    let made = cluster.any().carrack(&cluster.token, &arguments).expect_json();
-    let token = made["Token"].as_str().expect("a token").to_owned();
+    let token = cluster.agent_token("web-1");
     agent.start(Some(&token));
     agent.wait_until_ready();
     let workloads = Mesh::start(&[agent.client().with_token(&cluster.token)], 2);

@@ -46,22 +46,21 @@ fn form(services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("agent.sock");
-    let made = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "n1", "--format", "json"]);
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
-    agent.start(made.expect_json()["Token"].as_str());
+    agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     for service in services {
         let selector = format!("unix.uid == {}", getuid().as_raw());
         let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
         let command = [&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat();
-        cluster.any().carrack(&cluster.token, &command).expect_output();
+        cluster.carrack(&command).expect_output();
     }
     (cluster, agent, directory, socket)
 }
 
 fn rotate(cluster: &Cluster) {
-    let rotated = cluster.any().carrack(&cluster.token, &["ca", "rotate", "--format", "json"]).expect_json();
+    let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     wait::until("the rotation to be over", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
@@ -282,7 +281,7 @@ fn two_envoys_talk_through_a_rotation_and_intentions_decide_on_each_request() {
     let first = json!([{ "Action": "deny", "HTTP": { "PathPrefix": "/admin" } }, { "Action": "allow", "HTTP": { "PathPrefix": "/" } }]);
     let rules = directory.path().join("rules.json");
     fs::write(&rules, first.to_string()).expect("it is written");
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     manage(&["intention", "create", "--permissions", &rules.display().to_string(), "api", "web"]);
     becomes("/", 200);
     assert_eq!(status("/admin/"), Ok(403));
@@ -373,6 +372,6 @@ fn grpc_and_websockets_pass_two_envoys_where_an_intention_allows_it() {
         });
     };
     expect_both("PERMISSION_DENIED", ("403", ""));
-    cluster.any().carrack(&cluster.token, &["intention", "create", "--allow", "api", "web"]).expect_output();
+    cluster.carrack(&["intention", "create", "--allow", "api", "web"]).expect_output();
     expect_both("hello again", ("101", "hello"));
 }

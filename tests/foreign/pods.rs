@@ -15,7 +15,7 @@ fn a_server_in_a_pod_needs_the_name_of_the_method_alone() {
     fs::write(files.join("ca.crt"), &kubernetes.ca).expect("it is written");
     fs::write(files.join("token"), &reviewer).expect("it is written");
     let cluster = Cluster::form_of(&kubernetes.pod(&files), 1);
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     manage(&["acl", "auth-method", "create", "--type=kubernetes", "--name=k8s"]);
     let rule = ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=web"];
     assert!(manage(&rule).contains("it chooses service accounts of every namespace alike"));

@@ -111,7 +111,7 @@ impl Stage {
     fn rotate_under(&self, load: SteadyLoad, renewal: &Renewal, protocol: &[&str]) {
         load.wait_for(CONNECTIONS);
         let former = fs::read_to_string(renewal.leaf()).expect("the leaf is there");
-        self.cluster.any().carrack(&self.cluster.token, &["ca", "rotate"]).expect_output();
+        self.cluster.carrack(&["ca", "rotate"]).expect_output();
         renewal.wait_for_other(&former);
         wait::until("the program to show the new leaf", || {
             let shown = self.shown(protocol)?;
@@ -223,7 +223,7 @@ fn postgresql_serves_through_a_rotation() {
 
     let names = pasted(PAGE, "Host names").concat();
     let names: Vec<&str> = names.split_whitespace().skip(1).collect();
-    stage.cluster.any().carrack(&stage.cluster.token, &names).expect_output();
+    stage.cluster.carrack(&names).expect_output();
     let page = pasted(PAGE, "PostgreSQL");
     let [settings, clients, get, psql] = page.as_slice() else { panic!("other blocks: {page:#?}") };
     let directory = stage.path("db");

@@ -23,10 +23,8 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let (hsm, module) = (Hsm::new(directory.path()), softhsm());
     let cluster = Cluster::form_of(&hsm.program, 3);
-    let made = ["token", "agent", "--node", "host", "--format", "json"];
-    let made = cluster.any().carrack(&cluster.token, &made).expect_json();
     let mut agent = Agent::new("host", directory.path());
-    agent.start(made["Token"].as_str());
+    agent.start(Some(&cluster.agent_token("host")));
     agent.wait_until_ready();
     let workloads = agent.client().with_token(&cluster.token);
     let mesh = Mesh::start(std::slice::from_ref(&workloads), WORKLOADS);
@@ -61,7 +59,7 @@ struct Story {
 
 impl Story {
     fn carrack(&self, arguments: &[&str]) -> carrack_tests::command::Ended {
-        self.cluster.any().carrack(&self.cluster.token, arguments)
+        self.cluster.carrack(arguments)
     }
 
     fn status(&self) -> Result<Value, String> {
@@ -113,18 +111,20 @@ impl Story {
 
     /// While nobody answers there, leaves are issued, and the status says until when.
     fn issues_without(&self, vault: &VaultServer) {
+        // The leader alone watches the provider.
+        let status = || self.cluster.leading().carrack(&self.cluster.token, &["status"]).output_or_reason();
         vault.pause();
         let told = wait::until_within("the status to name the silent provider", PATIENCE, || {
-            let status = self.carrack(&["status"]).output_or_reason()?;
+            let status = status()?;
             wait::holds(status.contains("leaves are issued without it until"), || status.clone())?;
             Ok(status)
         });
         assert!(told.contains("company/mesh"), "{told}");
-        let leaf = self.workloads.read("/v1/agent/connect/ca/leaf/late").expect("a leaf is issued");
+        let leaf = wait::until("a leaf", || self.workloads.read("/v1/agent/connect/ca/leaf/late"));
         assert!(leaf["CertPEM"].is_string(), "{leaf}");
         vault.resume();
         wait::until_within("the status to be good again", PATIENCE, || {
-            let status = self.carrack(&["status"]).output_or_reason()?;
+            let status = status()?;
             wait::holds(!status.contains("leaves are issued without it"), || status.clone())
         });
     }
@@ -200,7 +200,7 @@ fn a_company_signs_a_root_whose_key_is_in_no_file() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let path = |name: &str| directory.path().join(name).display().to_string();
     let cluster = Cluster::form(3);
-    let carrack = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
+    let carrack = |arguments: &[&str]| cluster.carrack(arguments);
     let request = path("root.csr");
     let told = carrack(&["ca", "csr", "--out", &request]).expect_output();
     assert!(told.contains("path length 2 or more"), "{told}");

@@ -43,10 +43,8 @@ fn py_consul_gets_roots_leaves_and_verdicts_from_an_agent() {
     let python = Python::with_clients().expect("the clients can be installed");
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let made = ["token", "agent", "--node", "n1", "--format", "json"];
-    let made = cluster.any().command(&cluster.token, &made).run().expect_json();
     let mut agent = Agent::new("n1", directory.path());
-    agent.start(made["Token"].as_str());
+    agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     let (agent_port, server_port) = (agent.http.port().to_string(), cluster.any().http.port().to_string());
     let arguments = ["127.0.0.1", &agent_port, &server_port, &cluster.token];

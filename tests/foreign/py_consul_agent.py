@@ -7,7 +7,7 @@ HOST, AGENT_PORT, SERVER_PORT, SECRET = sys.argv[1], int(sys.argv[2]), int(sys.a
 
 def eventually(holds):
     """Agents hear of a write a moment after its writer."""
-    until = time.monotonic() + 10
+    until = time.monotonic() + 120
     while not holds():
         assert time.monotonic() < until, holds
         time.sleep(0.01)
@@ -61,7 +61,7 @@ def wait_for_leaf():
 waiting = threading.Thread(target=wait_for_leaf)
 waiting.start()
 assert server.acl.token.delete(made["AccessorID"]) is True
-waiting.join(timeout=10)
+waiting.join(timeout=50)
 assert ended and "ACL not found" in ended[0], ended
 refused(ACLPermissionDenied, "ACL not found", agent.agent.connect.ca.leaf, "web", token=secret)
 

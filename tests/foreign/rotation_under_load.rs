@@ -93,10 +93,8 @@ fn five_rotations_under_500_workloads_with_the_leader_killed_in_each_phase_fail_
 }
 
 fn start_agent(cluster: &Cluster, directory: &Path) -> Agent {
-    let made = ["token", "agent", "--node", "host", "--format", "json"];
-    let made = cluster.any().carrack(&cluster.token, &made).expect_json();
     let mut agent = Agent::new("host", directory);
-    agent.start(made["Token"].as_str());
+    agent.start(Some(&cluster.agent_token("host")));
     agent.wait_until_ready();
     agent
 }
@@ -108,12 +106,7 @@ impl Story {
         if matches!(phase, Phase::Acknowledge | Phase::Activate) {
             body["PauseBefore"] = json!("activate");
         }
-        let id = wait::until("the rotation to begin", || {
-            let client = self.primary.any().client().with_token(&self.primary.token);
-            let answer = client.send("PUT", "/v1/carrack/ca/rotation", Some(&body))?;
-            wait::holds(answer.status == 200, || answer.body.clone())?;
-            Ok(answer.json()["ID"].as_u64().unwrap_or_default())
-        });
+        let id = self.begin(&body);
         match phase {
             Phase::Publish => kill_leader(&mut self.primary),
             Phase::Acknowledge => {
@@ -141,6 +134,25 @@ impl Story {
         self.check_chains(number, "drained", &former);
     }
 
+    /// Begins one rotation; its id.
+    fn begin(&self, body: &Value) -> u64 {
+        let client = self.primary.any().client().with_token(&self.primary.token);
+        let newest = || {
+            let status = client.read("/v1/carrack/ca")?;
+            Ok(status["Rotation"]["ID"].as_u64().or(status["LastRotation"]["ID"].as_u64()))
+        };
+        let former = wait::until("the rotation before", newest);
+        wait::until("the rotation to begin", || {
+            // A request whose answer was lost in an election may have begun it.
+            if let Some(id) = newest()?.filter(|id| Some(*id) != former) {
+                return Ok(id);
+            }
+            let answer = client.send("PUT", "/v1/carrack/ca/rotation", Some(body))?;
+            wait::holds(answer.status == 200, || answer.body.clone())?;
+            Ok(answer.json()["ID"].as_u64().expect("a rotation has an id"))
+        })
+    }
+
     /// The certificates that a verifier without an agent has which has heard of nothing since.
     fn roots_of_before(&self) -> Vec<Vec<u8>> {
         self.mesh.hosts()[0].bundle().iter().map(|der| der.to_vec()).collect()
@@ -161,7 +173,9 @@ impl Story {
 
     fn resume(&self) {
         wait::until("the rotation to go on", || {
-            self.primary.any().carrack(&self.primary.token, &["ca", "resume"]).output_or_reason()
+            let Err(reason) = self.primary.carrack(&["ca", "resume"]).output_or_reason() else { return Ok(()) };
+            // It is over if a request whose answer was lost has let it go on.
+            wait::holds(self.status()?["Rotation"].is_null(), || reason)
         });
     }
 

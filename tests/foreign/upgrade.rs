@@ -32,8 +32,7 @@ fn servers_are_upgraded_one_by_one_under_load_and_can_go_back_until_the_level_is
     let mut cluster = Cluster::form_of(released, 5);
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let mut agent = Agent::new("host", directory.path());
-    let token = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "host", "--format", "json"]);
-    agent.start(Some(token.expect_json()["Token"].as_str().expect("a token has its text")));
+    agent.start(Some(&cluster.agent_token("host")));
     agent.wait_until_ready();
     let mut story = Story { load: Load::start(&cluster, CLIENTS), written: 0, received: 0 };
     story.go_on(&cluster, &agent);
@@ -58,9 +57,9 @@ fn servers_are_upgraded_one_by_one_under_load_and_can_go_back_until_the_level_is
     install(cluster.server(&last), None);
     story.go_on(&cluster, &agent);
 
-    let status = cluster.any().carrack(&cluster.token, &["upgrade", "status"]).expect_output();
+    let status = cluster.carrack(&["upgrade", "status"]).expect_output();
     assert!(status.contains("`carrack upgrade finish` raises it"), "{status}");
-    finish(&cluster).expect_output();
+    cluster.carrack(&["upgrade", "finish"]).expect_output();
     let shown = upgrade(&cluster);
     assert_eq!(shown["FeatureLevel"], shown["NewestFeatureLevel"], "{shown}");
     story.go_on(&cluster, &agent);
@@ -175,7 +174,7 @@ fn kill_leader(cluster: &mut Cluster) {
 }
 
 fn upgrade(cluster: &Cluster) -> Value {
-    cluster.any().carrack(&cluster.token, &["upgrade", "status", "--format", "json"]).expect_json()
+    cluster.carrack(&["upgrade", "status", "--format", "json"]).expect_json()
 }
 
 /// Asks the first server of the build under test.
@@ -187,5 +186,6 @@ fn finish(cluster: &Cluster) -> Ended {
 #[track_caller]
 fn expect_refused(finish: &Ended, older: &str) {
     assert_eq!(finish.code, Some(1), "{finish:?}");
-    assert!(finish.errors.contains("the feature level stays 1") && finish.errors.contains(older), "{finish:?}");
+    assert!(finish.errors.contains("the feature level stays 1"), "{finish:?}");
+    assert!(finish.errors.contains(&format!(" {older} (1)")), "{finish:?}");
 }

@@ -144,13 +144,13 @@ fn what_becomes_of_a_name_in_another_datacenter_does_not_concern_the_same_name_h
     let [own, other] = [&here, &there].map(|agent| expect_leaf(&agent.client().with_token(&primary.token), "web"));
     put(&primary, "/v1/connect/intentions/exact?source=web&destination=db", &json!({ "Action": "allow" }));
 
-    secondary.any().carrack(&secondary.token, &["agent", "remove", "n1"]).expect_output();
+    secondary.carrack(&["agent", "remove", "n1"]).expect_output();
     let refused = there.client().with_token(&secondary.token);
     wait::until("the agent of the other datacenter to serve nothing", || {
         let answer = refused.send("GET", &leaf_path("web"), None)?;
         wait::holds(answer.status == 503, || answer.body.clone())
     });
-    secondary.any().carrack(&secondary.token, &["leaf", "revoke", text(&other, "SerialNumber")]).expect_output();
+    secondary.carrack(&["leaf", "revoke", text(&other, "SerialNumber")]).expect_output();
     let is_allowed = |server: &Server, leaf: &Value| {
         let question =
             json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": leaf["SerialNumber"] });

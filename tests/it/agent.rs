@@ -20,15 +20,6 @@ use tempfile::TempDir;
 
 pub(crate) const ROOTS: &str = "/v1/agent/connect/ca/roots";
 
-pub(crate) fn agent_token(cluster: &Cluster, node: &str) -> String {
-    let made = cluster
-        .any()
-        .command(&cluster.token, &["token", "agent", "--node", node, "--format", "json"])
-        .run()
-        .expect_json();
-    made["Token"].as_str().expect("a token").to_owned()
-}
-
 pub(crate) fn leaf_path(service: &str) -> String {
     format!("/v1/agent/connect/ca/leaf/{service}")
 }
@@ -46,7 +37,7 @@ pub(crate) fn expect_leaf(client: &Http, service: &str) -> Value {
 /// A started agent that serves.
 pub(crate) fn agent(cluster: &Cluster, node: &str, directory: &TempDir) -> Agent {
     let mut agent = Agent::new(node, directory.path());
-    agent.start(Some(&agent_token(cluster, node)));
+    agent.start(Some(&cluster.agent_token(node)));
     agent.wait_until_ready();
     agent
 }
@@ -168,7 +159,7 @@ fn a_token_that_is_deleted_or_never_was_gets_nothing_from_an_agent() {
 fn an_agent_token_is_good_once_and_a_removed_agent_serves_nothing_more() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
-    let token = agent_token(&cluster, "n1");
+    let token = cluster.agent_token("n1");
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&token));
     agent.wait_until_ready();
@@ -197,13 +188,13 @@ fn an_agent_token_is_good_once_and_a_removed_agent_serves_nothing_more() {
         let answer = client.send("GET", &leaf_path("web"), None)?;
         wait::holds(answer.status == 503 && answer.body.contains("this key is no agent's"), || answer.body.clone())
     });
-    let unknown = cluster.any().carrack(&cluster.token, &["agent", "remove", "n1"]);
+    let unknown = cluster.carrack(&["agent", "remove", "n1"]);
     assert!(unknown.errors.contains("no agent is named `n1`"), "{}", unknown.errors);
 
     // Its host joins anew.
     agent.kill();
     fs::remove_dir_all(agent.data_directory()).expect("its directory can be removed");
-    agent.start(Some(&agent_token(&cluster, "n1")));
+    agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     expect_leaf(&client, "web");
 }
@@ -252,7 +243,7 @@ fn an_agent_decides_on_connections_from_memory_and_hears_of_each_change() {
     cluster.servers[0].start(Start::Again);
     cluster.servers[0].wait_until_ready();
     let serial = leaf["SerialNumber"].as_str().expect("a serial");
-    let revoked = cluster.any().carrack(&cluster.token, &["leaf", "revoke", serial]);
+    let revoked = cluster.carrack(&["leaf", "revoke", serial]);
     assert!(revoked.expect_output().contains("is revoked"));
     expect(false, "is revoked");
     let wrong = client.send("GET", "/v1/agent/connect/authorize", None).expect("an answer");
@@ -377,9 +368,7 @@ fn leaves_of_a_removed_server_are_renewed_by_the_others() {
     let signer = cluster.servers.iter_mut().find(|server| server.grpc.to_string() == spoken_to).expect("one of them");
     signer.kill();
     let name = signer.name.clone();
-    wait::until("the removal", || {
-        cluster.any().carrack(&cluster.token, &["members", "remove", &name]).output_or_reason()
-    });
+    wait::until("the removal", || cluster.carrack(&["members", "remove", &name]).output_or_reason());
     wait::until("a leaf to be renewed", || {
         let renewed = services
             .iter()

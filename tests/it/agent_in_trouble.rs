@@ -12,7 +12,7 @@ use carrack_tests::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::agent::{agent, agent_token, leaf_path};
+use crate::agent::{agent, leaf_path};
 
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 /// Three times as many connections as one client of another machine may hold.
@@ -106,7 +106,7 @@ fn bad_requests(agent: &Agent, token: &str) {
 fn an_agent_on_a_full_disk_says_so_joins_later_with_the_same_token_and_goes_on_without_writing() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
-    let token = agent_token(&cluster, "n1");
+    let token = cluster.agent_token("n1");
     let mut agent = Agent::new("n1", directory.path());
     let full = agent.start_in_vain_on_full_disk(&token);
     assert_eq!(full.code, Some(1), "{}", full.errors);

@@ -36,9 +36,7 @@ fn wait_for_bundle_without(client: &Http, gone: &[&Der]) -> Der {
 /// Removes `b`. On a busy machine the command may end before the removal does; only by its id is a removed server found again.
 #[track_caller]
 fn remove_second(cluster: &Cluster) {
-    wait::until("the removal of the server", || {
-        cluster.any().carrack(&cluster.token, &["members", "remove", "2"]).output_or_reason()
-    });
+    wait::until("the removal of the server", || cluster.carrack(&["members", "remove", "2"]).output_or_reason());
 }
 
 /// Whoever has a server has its issuer's key and, in the primary, the root's.
@@ -89,11 +87,11 @@ fn a_compromised_server_without_an_issuer_costs_the_root_too() {
     let _secondary = Cluster::form_secondary(1, "dc2", &primary);
     let client = primary.any().client().with_token(&primary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
-    primary.any().carrack(&primary.token, &["ca", "halt"]).expect_output();
+    primary.carrack(&["ca", "halt"]).expect_output();
     primary.start_joining("b");
     primary.wait_until_voting("b");
     remove_second(&primary);
-    primary.any().carrack(&primary.token, &["ca", "unhalt"]).expect_output();
+    primary.carrack(&["ca", "unhalt"]).expect_output();
 
     // The secondary holds the rotation up, so the command finds it running whenever it is said.
     wan.cut();
@@ -169,7 +167,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
     for cluster in [&primary, &secondary] {
         wait_for_bundle_without(&cluster.any().client().with_token(&cluster.token), &[former]);
     }
-    let there = secondary.any().carrack(&secondary.token, &["ca", "revoke", "--server", "2"]).expect_output();
+    let there = secondary.carrack(&["ca", "revoke", "--server", "2"]).expect_output();
     assert!(there.contains("The server CA of this datacenter has a new root"), "{there}");
 }
 

@@ -119,7 +119,7 @@ fn a_secondary_lives_through_an_outage_of_the_primary_and_catches_up() {
     }
     let during = service(&secondary, "during", directory.path());
     assert_they_connect(&web, &during, ["dc1", "dc2"]);
-    let status = secondary.any().carrack(&secondary.token, &["status"]).expect_output();
+    let status = secondary.carrack(&["status"]).expect_output();
     assert!(status.contains("can issue without the primary dc1 for 364 d"), "{status}");
     assert!(status.contains("tokens of all datacenters are honoured without it: unlimited"), "{status}");
     wait::until("a follower to name who knows more", || {
@@ -236,7 +236,7 @@ fn a_wrong_join_is_refused_with_its_reason_and_leaves_nothing_behind() {
     let of_secondary = second.carrack(&primary.token, &["federation", "token", "--datacenter", "dc4"]);
     assert_refused(&of_secondary, "can be changed in the primary datacenter `dc1` alone");
     for taken in ["dc1", "dc2"] {
-        let refused = primary.any().carrack(&primary.token, &["federation", "token", "--datacenter", taken]);
+        let refused = primary.carrack(&["federation", "token", "--datacenter", taken]);
         assert_refused(&refused, &format!("a datacenter named `{taken}` exists already"));
     }
     let fresh = primary.federation_token("dc3");
@@ -262,7 +262,7 @@ fn a_wrong_join_is_refused_with_its_reason_and_leaves_nothing_behind() {
     third.start(Start::BootstrapSecondary(&fresh));
     third.wait_until_ready();
     wait::until("the operator's token to be there", || federation(&third, &primary.token));
-    primary.any().carrack(&primary.token, &["federation", "remove", "dc3"]).expect_output();
+    primary.carrack(&["federation", "remove", "dc3"]).expect_output();
     wait::until("dc3 to be let in no more", || {
         let federation = federation(&third, &primary.token)?;
         let trouble = federation["Secondary"]["Streams"][0]["Trouble"].as_str().unwrap_or_default().to_owned();

@@ -28,8 +28,7 @@ impl Drop for Running {
 #[test]
 fn the_command_that_a_join_token_comes_with_needs_no_name_no_datacenter_and_no_address() {
     let cluster = Cluster::form(1);
-    let made =
-        cluster.any().carrack(&cluster.token, &["token", "join", "--node", "late", "--format", "json"]).expect_json();
+    let made = cluster.carrack(&["token", "join", "--node", "late", "--format", "json"]).expect_json();
     let command = made["Command"].as_str().expect("a command").to_owned();
     let place = tempfile::tempdir().expect("a temporary directory can be made");
     let (data, http) = (place.path().join("data").display().to_string(), free_address());

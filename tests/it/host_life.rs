@@ -11,7 +11,7 @@ use carrack_tests::{agent::Agent, cluster::Cluster, wait};
 use tempfile::TempDir;
 
 use crate::{
-    agent::{ROOTS, agent, agent_token, expect_leaf, get},
+    agent::{ROOTS, agent, expect_leaf, get},
     old_copies::copy_directory,
 };
 
@@ -23,7 +23,7 @@ fn a_reload_changes_the_log_and_ends_nothing() {
     fs::write(&configuration, "[log]\nlevel = \"warn\"\n").expect("a file can be written");
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--config".into(), configuration.display().to_string()];
-    agent.start(Some(&agent_token(&cluster, "n1")));
+    agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     for (text, said) in [
         ("[log]\nlevel = \"info\"\n", "SIGHUP: the configuration is read again"),
@@ -66,10 +66,10 @@ fn a_second_host_with_the_name_of_another_is_named_as_the_cause() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let first = agent(&cluster, "ubuntu", &directory);
-    let made = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "ubuntu"]).expect_output();
+    let made = cluster.carrack(&["token", "agent", "--node", "ubuntu"]).expect_output();
     assert!(made.contains("Careful: `ubuntu` has had an agent since"), "{made}");
     let mut second = Agent::new("second", directory.path());
-    second.start(Some(&agent_token(&cluster, "ubuntu")));
+    second.start(Some(&cluster.agent_token("ubuntu")));
     second.wait_until_ready();
     let named = "another host has joined as `ubuntu` at";
     wait::until("the first host to hear of the second", || {
@@ -108,7 +108,7 @@ fn a_port_that_is_full_answers_monitoring_and_says_at_which_number() {
     let directory = TempDir::new().expect("a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--http-connections".into(), "16".into()];
-    agent.start(Some(&agent_token(&cluster, "n1")));
+    agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     // Each has shown a token: others would make room.
     let request =

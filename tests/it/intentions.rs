@@ -145,7 +145,7 @@ fn whoever_compares_loses_to_whoever_was_there(first: &Http, second: &Http) {
 }
 
 fn the_command_line_makes_and_explains(cluster: &Cluster) {
-    let run = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let made = run(&["intention", "create", "--deny", "--description", "no reason", "x", "db"]);
     assert!(made.contains("no reason"), "{made}");
     assert_eq!(run(&["intention", "check", "x", "db"]), "x => db: denied\n");
@@ -173,7 +173,7 @@ fn what_holds_without_an_intention_a_setting_says() {
     assert!(is_allowed(&client, "web", "db"));
     intend(&client, "web", "*", &json!({ "Action": "deny" }));
     assert!(!is_allowed(&client, "web", "db"));
-    let explained = cluster.any().carrack(&cluster.token, &["intention", "explain", "api", "db"]).expect_output();
+    let explained = cluster.carrack(&["intention", "explain", "api", "db"]).expect_output();
     assert!(explained.contains("Default intention policy"), "{explained}");
     assert!(explained.ends_with("Without an intention: allow, by default_intention_policy.\n"), "{explained}");
 }
@@ -321,10 +321,10 @@ fn a_connection_is_authorized_by_intentions_its_trust_domain_and_a_serial_that_i
         assert!(refused.body.contains(said), "{}", refused.body);
     }
 
-    let listed = cluster.any().carrack(&cluster.token, &["leaf", "list", "--service", "web", "--format", "json"]);
+    let listed = cluster.carrack(&["leaf", "list", "--service", "web", "--format", "json"]);
     assert_eq!(listed.expect_json()[0]["SerialNumber"], serial);
     let serial = serial.as_str().expect("a serial");
-    let revoked = cluster.any().carrack(&cluster.token, &["leaf", "revoke", serial, "--reason", "lost laptop"]);
+    let revoked = cluster.carrack(&["leaf", "revoke", serial, "--reason", "lost laptop"]);
     assert!(revoked.expect_output().contains("is revoked"));
     let (is_allowed, why) = ask(question.clone());
     assert!(!is_allowed && why.ends_with("is revoked: lost laptop"), "{why}");
@@ -335,9 +335,9 @@ fn a_connection_is_authorized_by_intentions_its_trust_domain_and_a_serial_that_i
     );
     let (is_allowed, why) = ask(json!({ "Target": "db", "ClientCertURI": uri, "ClientCert": leaf["CertPEM"] }));
     assert!(!is_allowed && why.contains("is revoked"), "its certificate has one: {why}");
-    let shown = cluster.any().carrack(&cluster.token, &["leaf", "revoked", "--format", "json"]).expect_json();
+    let shown = cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_json();
     assert_eq!((shown[0]["Reason"].as_str(), shown[0]["SerialNumber"].as_str()), (Some("lost laptop"), Some(serial)));
-    let unknown = cluster.any().carrack(&cluster.token, &["leaf", "revoke", "33:9b"]);
+    let unknown = cluster.carrack(&["leaf", "revoke", "33:9b"]);
     assert!(unknown.errors.contains("no unexpired leaf with this serial"), "{}", unknown.errors);
 }
 

@@ -29,7 +29,7 @@ fn assert_whole(directory: &Path) {
 
 #[track_caller]
 fn rotate(cluster: &Cluster) {
-    let rotated = cluster.any().carrack(&cluster.token, &["ca", "rotate", "--format", "json"]).expect_json();
+    let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     let id = rotated["ID"].as_u64().expect("a rotation has an id");
     wait::until("the rotation to be over", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
@@ -45,7 +45,7 @@ fn files_follow_a_new_root_and_stay_when_the_servers_are_away() {
     let directory = place.path().join("tls");
     // Files of before are no hindrance.
     let out = directory.to_str().expect("text");
-    cluster.any().carrack(&cluster.token, &["leaf", "get", "web", "--out", out]).expect_output();
+    cluster.carrack(&["leaf", "get", "web", "--out", out]).expect_output();
     let plain = fs::read_to_string(directory.join("web.pem")).expect("it is there");
 
     let told = place.path().join("told");
@@ -129,10 +129,9 @@ fn an_agent_keeps_files_and_names_what_is_wrong_with_them() {
         path("there")
     );
     fs::write(path("agent.toml"), files).expect("it is written");
-    let made = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "web-1", "--format", "json"]);
     let mut agent = Agent::new("agent", place.path());
     agent.flags = vec!["--config".into(), path("agent.toml")];
-    agent.start(made.expect_json()["Token"].as_str());
+    agent.start(Some(&cluster.agent_token("web-1")));
     agent.wait_until_ready();
     let trouble = |what: &str, is_it: &dyn Fn(&str) -> bool| {
         wait::until(what, || {

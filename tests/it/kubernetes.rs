@@ -45,7 +45,7 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
     fs::write(path("pod"), kubernetes.token("shop", "web", &["carrack"])).expect("it is written");
     fs::write(path("config.json"), r#"{"BoundAudiences": ["carrack"]}"#).expect("it is written");
 
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let made = manage(&[
         "acl",
         "auth-method",
@@ -343,7 +343,7 @@ fn pods_find_the_server_ca_in_a_config_map_which_follows_its_rotation() {
         Ok(own)
     };
     let before = wait::until("the roots to be there", published);
-    cluster.any().carrack(&cluster.token, &["ca", "rotate", "--server-ca"]).expect_output();
+    cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
     wait::until("the new root to be there too", || {
         let now = published()?;
         wait::holds(now != before, || now)

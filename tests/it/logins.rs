@@ -46,7 +46,7 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
     fs::write(path("pod"), signed(directory.path(), "shop", "web") + "\n").expect("it is written");
     fs::write(path("other"), signed(directory.path(), "other", "web")).expect("it is written");
 
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let settings = ["--config", &path("config.json"), "--keys", &path("platform.pub")];
     manage(&[&["acl", "auth-method", "create", "--name", "kubernetes"], &settings[..]].concat());
     let gives = ["--bind-type", "service", "--bind-name", "${value.account}", "--selector", "value.namespace == shop"];

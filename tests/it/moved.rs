@@ -130,8 +130,7 @@ fn a_secondary_and_an_agent_that_were_away_while_every_server_of_the_primary_was
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let directory = TempDir::new().expect("a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
-    let made = primary.any().carrack(&primary.token, &["token", "agent", "--node", "n1", "--format", "json"]);
-    agent.start(made.expect_json()["Token"].as_str());
+    agent.start(Some(&primary.agent_token("n1")));
     agent.wait_until_ready();
     assert!(agent.stop(), "it ends well");
     secondary.servers[0].stop();
@@ -172,6 +171,6 @@ fn a_secondary_and_an_agent_that_were_away_while_every_server_of_the_primary_was
 /// The secret of a token that nobody knew before.
 fn new_token(primary: &Cluster) -> String {
     let arguments = ["acl", "token", "create", "--description", "new", "--format", "json"];
-    let made = primary.any().carrack(&primary.token, &arguments).expect_json();
+    let made = primary.carrack(&arguments).expect_json();
     made["SecretID"].as_str().expect("a secret").to_owned()
 }

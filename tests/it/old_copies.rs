@@ -26,7 +26,7 @@ fn a_deleted_token_stays_deleted_when_an_old_copy_comes_back_while_the_others_ar
     let copy = tempfile::tempdir().expect("a temporary directory can be made");
     copy_and_go_on(&mut cluster, "b", copy.path());
     cluster.server("c").stop();
-    let deleted = cluster.any().carrack(&cluster.token, &["acl", "token", "delete", &accessor]);
+    let deleted = cluster.carrack(&["acl", "token", "delete", &accessor]);
     assert!(deleted.code == Some(0), "{deleted:?}");
     put_back(&mut cluster, "b", copy.path());
     cluster.server("a").stop();
@@ -153,7 +153,7 @@ fn a_secondary_that_connects_late_to_a_restored_primary_hears_of_deleted_tokens_
     put_back(&mut primary, "a", copy.path());
     primary.server("a").start(Start::Again);
     primary.server("a").wait_until_ready();
-    primary.any().carrack(&primary.token, &["acl", "token", "delete", text("AccessorID")]).expect_output();
+    primary.carrack(&["acl", "token", "delete", text("AccessorID")]).expect_output();
     revoke(&primary, &missed);
     (0..60).for_each(|_| drop(expiring(&primary)));
     wan.heal();
@@ -205,7 +205,7 @@ fn a_halt_reaches_a_secondary_that_knows_later_roots_and_one_rotation_brings_it_
     put_back(&mut primary, "a", copy.path());
     primary.server("a").start(Start::Again);
     primary.server("a").wait_until_ready();
-    primary.any().carrack(&primary.token, &["ca", "halt"]).expect_output();
+    primary.carrack(&["ca", "halt"]).expect_output();
     for (cluster, problem) in
         [(&secondary, "the primary's roots are refused"), (&primary, "datacenter `dc2` issues under a root")]
     {
@@ -216,13 +216,13 @@ fn a_halt_reaches_a_secondary_that_knows_later_roots_and_one_rotation_brings_it_
             wait::holds(status["Halted"] == true && is_named, || status.to_string())
         });
     }
-    primary.any().carrack(&primary.token, &["ca", "unhalt"]).expect_output();
+    primary.carrack(&["ca", "unhalt"]).expect_output();
     rotate_both(&primary, &secondary, 3);
 }
 
 /// Rotates the root, until both datacenters issue under this activation.
 fn rotate_both(primary: &Cluster, secondary: &Cluster, activation: u64) {
-    primary.any().carrack(&primary.token, &["ca", "rotate", "--yes"]).expect_output();
+    primary.carrack(&["ca", "rotate", "--yes"]).expect_output();
     for cluster in [primary, secondary] {
         wait::until(&format!("activation {activation} in both datacenters"), || {
             let client = cluster.any().client().with_token(&cluster.token);
@@ -304,7 +304,7 @@ fn names(cluster: &mut Cluster, name: &str, copy: &str) {
 
 /// Does what both sides say: the server comes back under a new id.
 fn join_anew(cluster: &mut Cluster, name: &str) {
-    let removed = cluster.any().carrack(&cluster.token, &["members", "remove", name]);
+    let removed = cluster.carrack(&["members", "remove", name]);
     assert!(removed.code == Some(0), "{removed:?}");
     let token = cluster.join_token(name);
     cluster.server(name).stop();

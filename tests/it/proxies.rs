@@ -185,7 +185,7 @@ fn proxies_are_certified_by_the_token_of_their_pod_and_know_each_other() {
     refused(api.asks(&kubernetes.token("shop", "web", &[AUDIENCE])), Code::FailedPrecondition, "did not match");
 
     // The record names the proxy, and what has entitled it.
-    let export = cluster.any().carrack(&cluster.token, &["issuance", "export"]).expect_output();
+    let export = cluster.carrack(&["issuance", "export"]).expect_output();
     assert!(export.contains(&web.identity) && export.contains("review k8s "), "{export}");
 }
 

@@ -15,9 +15,9 @@ fn the_recovery_key_brings_the_root_back_when_every_server_is_lost() {
     let trust_domain = ["--trust-domain", "mesh.example"];
 
     let lost = Cluster::form_with(1, &[trust_domain.as_slice(), &["--recovery-recipient", &recipient]].concat());
-    let told = lost.any().carrack(&lost.token, &["ca", "export", "--out", &kept_text]).expect_output();
+    let told = lost.carrack(&["ca", "export", "--out", &kept_text]).expect_output();
     assert!(told.contains(&recipient), "{told}");
-    let trusted = lost.any().carrack(&lost.token, &["ca", "roots", "--pem"]).expect_output();
+    let trusted = lost.carrack(&["ca", "roots", "--pem"]).expect_output();
     drop(lost);
 
     let sealed = fs::read(kept.join("root.key.age")).expect("the key was written");
@@ -26,12 +26,12 @@ fn the_recovery_key_brings_the_root_back_when_every_server_is_lost() {
     fs::write(&key_file, &*key).expect("a file can be written");
 
     let new = Cluster::form_with(1, &trust_domain);
-    let refused = new.any().carrack(&new.token, &["ca", "export", "--out", &kept_text]);
+    let refused = new.carrack(&["ca", "export", "--out", &kept_text]);
     assert!(refused.code == Some(1) && refused.errors.contains("--without-recovery"), "{refused:?}");
     let changes = [format!("PrivateKey=@{}", key_file.display()), format!("RootCert=@{}", certificate.display())];
-    new.any().carrack(&new.token, &["ca", "config", &changes[0], &changes[1]]).expect_output();
+    new.carrack(&["ca", "config", &changes[0], &changes[1]]).expect_output();
     wait::until("the root that everybody trusts to be active again", || {
-        let active = new.any().carrack(&new.token, &["ca", "roots", "--format", "json"]).expect_json();
+        let active = new.carrack(&["ca", "roots", "--format", "json"]).expect_json();
         let roots = active["Roots"].as_array().cloned().unwrap_or_default();
         let certificate = roots.iter().find(|root| root["Active"] == true).map(|root| root["RootCert"].to_string());
         let wanted = serde_json::to_string(&trusted).expect("a text is JSON");

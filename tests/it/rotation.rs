@@ -129,9 +129,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     wait_for_wait(&cluster, "it is paused before it activates");
     let leader = cluster.leader();
     cluster.server(&leader).kill();
-    wait::until("another leader to let it go on", || {
-        cluster.any().carrack(&cluster.token, &["ca", "resume"]).output_or_reason()
-    });
+    wait::until("another leader to let it go on", || cluster.carrack(&["ca", "resume"]).output_or_reason());
     cluster.server(&leader).start(Start::Again);
     assert_eq!(wait_until_over(&cluster, id), "finished");
     let (_, new) = wait::until("the agent to hear of the activation", || {
@@ -142,7 +140,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     let second = wait_for_leaf_under(&client, "web", &new);
     assert!(leads_to(&second, &new) && leads_to(&second, former), "the bridge leads to the former root");
     assert!(leads_to(&first, former) && !leads_to(&first, &new));
-    let text = cluster.any().carrack(&cluster.token, &["ca", "status"]).expect_output();
+    let text = cluster.carrack(&["ca", "status"]).expect_output();
     for part in [&*format!("rotation {id} finished"), "active since", "retired since", "stays: "] {
         assert!(text.contains(part), "{part}: {text}");
     }
@@ -177,7 +175,7 @@ fn a_rotation_goes_through_two_datacenters() {
     let leaf = wait_for_leaf_under(&client, "web", new);
     assert!(leads_to(&leaf, new) && leads_to(&leaf, former));
     // The secondary's operator is told where roots are rotated, and may do it from there.
-    let told = secondary.any().carrack(&secondary.token, &["ca", "status"]).expect_output();
+    let told = secondary.carrack(&["ca", "status"]).expect_output();
     assert!(told.contains("Roots are rotated in the primary datacenter dc1"), "{told}");
     wait::until("the primary to know it", || {
         let status = status(primary.any(), &primary.token)?;
@@ -191,7 +189,7 @@ fn a_rotation_goes_through_two_datacenters() {
 #[test]
 fn a_roll_back_that_is_said_again_changes_nothing_and_is_undone_by_its_number() {
     let cluster = Cluster::form(1);
-    let run = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
+    let run = |arguments: &[&str]| cluster.carrack(arguments);
     let active = || {
         let status = carrack(&cluster, &["ca", "status", "--format", "json"]);
         let roots = status["Roots"].as_array().into_iter().flatten();
@@ -238,7 +236,7 @@ fn a_watch_ends_although_nobody_renews_a_leaf_in_files_and_names_it() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let out = directory.path().display().to_string();
-    let run = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     run(&["leaf", "get", "api", "--out", &out]);
     let watched = run(&["ca", "rotate", "--watch"]);
     assert!(watched.contains("nobody renews") && watched.contains("`carrack leaf get api --out "), "{watched}");
@@ -252,7 +250,7 @@ fn a_watch_ends_although_nobody_renews_a_leaf_in_files_and_names_it() {
 #[test]
 fn two_operators_change_two_settings_at_once() {
     let cluster = Cluster::form(1);
-    let set = |change: String| cluster.any().carrack(&cluster.token, &["ca", "config", &change]).expect_output();
+    let set = |change: String| cluster.carrack(&["ca", "config", &change]).expect_output();
     for round in 1..=5 {
         std::thread::scope(|scope| {
             scope.spawn(|| set(format!("LeafCertTTL={}h", 20 + round)));
@@ -272,7 +270,7 @@ fn who_is_cut_off_by_force_is_named_before_and_after() {
     // After it the primary knows that the secondary has the active root.
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     secondary.servers[0].stop();
-    let run = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let cut_off = "nobody in datacenter dc2 verifies anybody of another datacenter";
     for is_cut_off in [false, true] {
         let id = rotate(&cluster, &["--ack-timeout", "1s"]);

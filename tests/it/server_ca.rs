@@ -44,7 +44,7 @@ fn a_new_root_of_the_server_ca_cuts_nobody_off() {
     cluster.server("c").stop();
     assert!(agent.stop());
 
-    let said = cluster.any().carrack(&cluster.token, &["ca", "rotate", "--server-ca"]).expect_output();
+    let said = cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
     assert!(said.contains("The server CA of this datacenter has the root"), "{said}");
     wait::until("the others to have certificates under it", || {
         let roots = server_roots(&cluster)?;

@@ -16,12 +16,12 @@ use serde_json::{Value, json};
 
 fn names(cluster: &Cluster, arguments: &[&str]) -> Value {
     let arguments = [&["service", "names"][..], arguments, &["--format", "json"]].concat();
-    cluster.any().carrack(&cluster.token, &arguments).expect_json()
+    cluster.carrack(&arguments).expect_json()
 }
 
 #[track_caller]
 fn assert_refused(cluster: &Cluster, arguments: &[&str], words: &str) {
-    let refused = cluster.any().carrack(&cluster.token, &[&["service", "names"][..], arguments].concat());
+    let refused = cluster.carrack(&[&["service", "names"][..], arguments].concat());
     assert!(refused.code != Some(0) && refused.errors.contains(words), "{words}: {}", refused.errors);
 }
 
@@ -39,9 +39,8 @@ fn identity(cluster: &Cluster, service: &str) -> String {
 fn an_agents_leaf_follows_the_names_of_its_service() {
     let cluster = Cluster::form(1);
     let place = tempfile::tempdir().expect("a directory");
-    let made = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "web-1", "--format", "json"]);
     let mut agent = Agent::new("agent", place.path());
-    agent.start(made.expect_json()["Token"].as_str());
+    agent.start(Some(&cluster.agent_token("web-1")));
     agent.wait_until_ready();
     let leaf = || agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
     let text = |leaf: &Value| leaf["CertPEM"].as_str().expect("a leaf").to_owned();
@@ -103,7 +102,7 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     assert!(foreign.body.contains("carrack service names web --dns db.internal"), "{}", foreign.body);
 
     // Records with names and without them are one chain.
-    cluster.any().carrack(&cluster.token, &["issuance", "export"]).expect_output();
+    cluster.carrack(&["issuance", "export"]).expect_output();
     let log = IssuanceLog::of(cluster.any(), &cluster.token);
     log.check_chain();
     assert_eq!(log.by_serial().len(), 4);

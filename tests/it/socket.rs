@@ -18,10 +18,9 @@ fn form() -> (Cluster, Agent, TempDir, std::path::PathBuf) {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("run/agent.sock");
-    let made = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "n1", "--format", "json"]);
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
-    agent.start(made.expect_json()["Token"].as_str());
+    agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     (cluster, agent, directory, socket)
 }
@@ -31,7 +30,7 @@ fn bind(cluster: &Cluster, service: &str) {
     let selector = format!("unix.uid == {} and node.name == n1", getuid().as_raw());
     let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
     let command = [&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat();
-    cluster.any().carrack(&cluster.token, &command).expect_output();
+    cluster.carrack(&command).expect_output();
 }
 
 #[test]
@@ -40,7 +39,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     for service in ["web", "api"] {
         bind(&cluster, service);
     }
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments).expect_output();
+    let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let (program, inbound, outbound, wrong) = (repeating_program(), free_address(), free_address(), free_address());
     let metrics = free_address();
     let place = ["--listen", &inbound.to_string(), "--to", &program.to_string()];
@@ -65,7 +64,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     });
 
     // The agent is started again, and the root becomes another one.
-    let rotated = cluster.any().carrack(&cluster.token, &["ca", "rotate", "--format", "json"]).expect_json();
+    let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     wait::until("the rotation to be over", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
@@ -81,7 +80,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
 
     // The proxies are nobody any more. The agent answers them, and says so.
     let listed = |what: &[&str]| {
-        let all = cluster.any().carrack(&cluster.token, &[what, &["list", "--format", "json"]].concat()).expect_json();
+        let all = cluster.carrack(&[what, &["list", "--format", "json"]].concat()).expect_json();
         all.as_array().expect("a list").clone()
     };
     for rule in listed(&["acl", "binding-rule"]) {
@@ -115,10 +114,10 @@ fn a_program_that_no_rule_names_is_nobody_until_one_does() {
     assert!(proxy.log().contains("`carrack acl token list`"), "what comes next is said: {}", proxy.log());
     bind(&cluster, "web");
     // Its token has one service: the next login gives it both.
-    let tokens = cluster.any().carrack(&cluster.token, &["acl", "token", "list", "--format", "json"]).expect_json();
+    let tokens = cluster.carrack(&["acl", "token", "list", "--format", "json"]).expect_json();
     let login = tokens.as_array().expect("a list").iter().find(|token| token["AuthMethod"] == "unix");
     let login = login.and_then(|token| token["AccessorID"].as_str()).expect("a login").to_owned();
-    cluster.any().carrack(&cluster.token, &["acl", "token", "delete", &login]).expect_output();
+    cluster.carrack(&["acl", "token", "delete", &login]).expect_output();
     wait::until("it to be web", || wait::holds(proxy.log().contains("proxy of web"), || proxy.log()));
 
     // What a kernel says comes from an agent alone.

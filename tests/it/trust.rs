@@ -38,7 +38,7 @@ fn a_jwt_svid_is_signed_by_a_key_that_every_datacenter_publishes_and_outlives_it
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let get = |cluster: &Cluster| {
         let arguments = ["jwt", "get", "web", "--audience", "sts.example.org"];
-        let got = wait::until("a JWT-SVID", || cluster.any().carrack(&cluster.token, &arguments).output_or_reason());
+        let got = wait::until("a JWT-SVID", || cluster.carrack(&arguments).output_or_reason());
         got.trim().to_owned()
     };
     let mut keys = Vec::new();
@@ -68,7 +68,7 @@ fn a_jwt_svid_is_signed_by_a_key_that_every_datacenter_publishes_and_outlives_it
     assert_eq!(json!(again), json!(keys));
 
     // What a revoked key has signed counts nowhere any more, and its server makes another one.
-    primary.any().carrack(&primary.token, &["jwt", "revoke", &keys[1]]).expect_output();
+    primary.carrack(&["jwt", "revoke", &keys[1]]).expect_output();
     for publisher in [&primary, &secondary] {
         wait::until("the key to be gone", || {
             let all = published(publisher.any())?;
@@ -81,7 +81,7 @@ fn a_jwt_svid_is_signed_by_a_key_that_every_datacenter_publishes_and_outlives_it
 
 /// An agent with a socket, at which programs of this user are these services.
 fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> Agent {
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
+    let manage = |arguments: &[&str]| cluster.carrack(arguments);
     let token = manage(&["token", "agent", "--node", "n1", "--format", "json"]).expect_json();
     let mut agent = Agent::new("n1", directory);
     agent.flags = vec!["--listen-socket".into(), directory.join("agent.sock").display().to_string()];
@@ -140,7 +140,7 @@ fn two_trust_domains_know_each_other_by_their_bundles() {
     let ((here, _), (there, address)) = (form("here.org"), form("there.org"));
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("there.json");
-    let manage = |cluster: &Cluster, arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
+    let manage = |cluster: &Cluster, arguments: &[&str]| cluster.carrack(arguments);
     fs::write(&file, manage(&there, &["bundle", "show"]).expect_output()).expect("it is written");
     // Since then the other one has a new key, which only its server can tell.
     wait::until("a key", || manage(&there, &["jwt", "get", "web", "--audience", "a"]).output_or_reason());
@@ -190,7 +190,7 @@ fn who_talks_to_whom_becomes_the_intentions_that_this_needs() {
         let answer = answer.expect("an answer comes");
         serde_json::from_str::<Value>(&answer.body).expect("it is JSON")["Authorized"].clone()
     };
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
+    let manage = |arguments: &[&str]| cluster.carrack(arguments);
     manage(&["intention", "create", "--deny", "web", "cache"]).expect_output();
     assert_eq!(ask("web", "db"), true);
     wait::until("the intention to be known", || wait::holds(ask("web", "cache") == false, || agent.log()));

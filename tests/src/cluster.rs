@@ -7,6 +7,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
+    command::Ended,
     issuance::IssuanceLog,
     server::{Server, Start},
     wait,
@@ -15,6 +16,8 @@ use crate::{
 
 /// The names of the servers, in the order in which they join.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+/// What a command says that met an election.
+const LEADER_LOST: [&str; 3] = ["No cluster leader", "the leader did not answer in time", "was not recorded within"];
 
 /// A datacenter of real servers.
 pub struct Cluster {
@@ -177,6 +180,30 @@ impl Cluster {
         made["Token"].as_str().expect("a join token has its text").to_owned()
     }
 
+    /// The token with which an agent of this name joins.
+    ///
+    /// # Panics
+    /// Panics if none is made.
+    #[track_caller]
+    pub fn agent_token(&self, node: &str) -> String {
+        let made = self.carrack(&["token", "agent", "--node", node, "--format", "json"]).expect_json();
+        made["Token"].as_str().expect("an agent's token has its text").to_owned()
+    }
+
+    /// Runs a command with the management token, and again if it meets an election: a machine that stalls can cause one at any time. Every other
+    /// failure is given back.
+    ///
+    /// # Panics
+    /// Panics if no server comes to lead.
+    #[track_caller]
+    pub fn carrack(&self, arguments: &[&str]) -> Ended {
+        wait::until("a leader that answers", || {
+            let ended = self.any().carrack(&self.token, arguments);
+            let met_election = ended.code == Some(1) && LEADER_LOST.iter().any(|words| ended.errors.contains(words));
+            if met_election { Err(format!("{ended:?}")) } else { Ok(ended) }
+        })
+    }
+
     /// Some server that should answer.
     ///
     /// # Panics
@@ -212,6 +239,16 @@ impl Cluster {
                 _ => Err(format!("{leaders:?}")),
             }
         })
+    }
+
+    /// The server that leads, once every running server agrees on it.
+    ///
+    /// # Panics
+    /// Panics if they do not.
+    #[track_caller]
+    pub fn leading(&self) -> &Server {
+        let leader = self.leader();
+        self.servers.iter().find(|server| server.name == leader).expect("the leader is one of them")
     }
 
     fn started(&self, name: &str) -> Result<(), String> {
@@ -269,8 +306,7 @@ impl Cluster {
     /// Panics if one does not get there.
     #[track_caller]
     pub fn wait_until_caught_up(&self) {
-        let leader = self.leader();
-        let leading = self.servers.iter().find(|server| server.name == leader).expect("the leader is one of them");
+        let leading = self.leading();
         let committed = wait::until("the leader's status", || leading.status(&self.token));
         let committed = committed["CommittedIndex"].as_u64().expect("an index is a number");
         for server in self.servers.iter().filter(|server| server.is_running()) {

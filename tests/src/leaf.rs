@@ -40,7 +40,7 @@ impl LeafFiles {
         let out = directory.join(format!("{service}-{kind}"));
         let out = out.to_str().expect("the directory is text");
         let arguments = ["leaf", "get", service, "--key", kind, "--out", out, "--format", "json"];
-        let made: Value = cluster.any().carrack(&cluster.token, &arguments).expect_json();
+        let made: Value = cluster.carrack(&arguments).expect_json();
         let file = |name: &str| format!("{out}/{name}");
         Self {
             identity: made["SpiffeID"].as_str().expect("a leaf has an identity").to_owned(),

@@ -1,6 +1,9 @@
 //! Signing: what AWS takes from the request, and what it sets itself.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    sync::OnceLock,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use carrack_aws_pca::{KeyAlgorithm, PathLength};
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
@@ -14,7 +17,9 @@ use crate::{alone::alone, service::Service};
 /// A date in whole seconds, as certificates have them, the same for the whole test.
 #[expect(clippy::disallowed_methods, reason = "the double compares dates with the real time")]
 pub(crate) fn in_days(days: u64) -> SystemTime {
-    let today = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_secs() / 86400;
+    static TODAY: OnceLock<u64> = OnceLock::new();
+    let today = TODAY
+        .get_or_init(|| SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_secs() / 86400);
     UNIX_EPOCH + Duration::from_secs((today + days) * 86400)
 }
 

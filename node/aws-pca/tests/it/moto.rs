@@ -2,7 +2,8 @@
 
 use std::{
     env,
-    net::{TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
+    ops::Range,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread::sleep,
@@ -10,6 +11,7 @@ use std::{
 };
 
 use carrack_aws_pca::{KeyAlgorithm, PathLength, PrivateCa, Settings};
+use tokio::net::TcpSocket;
 
 use crate::{
     alone::{alone, is_alone},
@@ -20,6 +22,8 @@ const REQUIREMENT: &str = "moto[server]==5.2.7";
 /// How often, and with which pause, it is looked whether the server listens: for a minute.
 const ASKED_MAX: u32 = 600;
 const PAUSE: Duration = Duration::from_millis(100);
+/// Below the ports that the kernel gives away: another test's double could get one of those while Python starts.
+const PORTS: Range<u16> = 32_000..32_700;
 
 /// A running server, which ends with this.
 struct Moto {
@@ -29,9 +33,14 @@ struct Moto {
 
 impl Moto {
     fn start() -> Self {
-        let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-        let address = free.expect("loopback has a port");
         let mut command = Command::new(installed().join("bin/moto_server"));
+        // The probe does not listen: a child of another test may keep it for a moment, and would pass for moto.
+        let is_free = |address: &SocketAddr| {
+            TcpSocket::new_v4()
+                .and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(*address)))
+                .is_ok()
+        };
+        let address = PORTS.map(|port| SocketAddr::from(([127, 0, 0, 1], port))).find(is_free).expect("a port is free");
         command.args(["-H", "127.0.0.1", "-p", &address.port().to_string()]);
         // What it would read of AWS' variables leads nowhere.
         command.env("AWS_EC2_METADATA_DISABLED", "true").stdout(Stdio::null()).stderr(Stdio::null());
