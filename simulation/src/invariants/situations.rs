@@ -55,6 +55,10 @@ impl Invariant for Situations {
         if applied.before.modified(&of_roots) != applied.after.modified(&of_roots) {
             scene.shared.book().generations.note(scene.datacenter, &applied.before, &applied.after);
         }
+        if scene.datacenter != PRIMARY {
+            let new = applied.after.issuers().filter(|issuer| applied.before.issuer(&issuer.id).is_none());
+            scene.shared.book().issuers_came_at.extend(new.map(|issuer| (issuer.id, scene.shared.clock.now())));
+        }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             self.look_at(scene, &proposal.command, outcome, applied);
         }

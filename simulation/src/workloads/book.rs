@@ -5,7 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use carrack_authority::{id::Serial, key::Der, spiffe::TrustDomain, time::Timestamp};
+use carrack_authority::{
+    id::{KeyId, Serial},
+    key::Der,
+    spiffe::TrustDomain,
+    time::Timestamp,
+};
 use carrack_roles::server::join_token::JoinTokenText;
 use serde_json::Value;
 
@@ -73,6 +78,8 @@ pub(crate) struct Book {
     pub(crate) leaves: BTreeMap<Serial, Leaf>,
     /// The true time at which each leaf was recorded: the log's time follows clocks that are wrong.
     pub(crate) recorded_at: BTreeMap<Serial, Timestamp>,
+    /// The true time at which a secondary recorded each of its issuers.
+    pub(crate) issuers_came_at: BTreeMap<KeyId, Timestamp>,
     /// The one that each host received last for each identity.
     pub(crate) newest: BTreeMap<(String, String), Serial>,
     /// The join tokens with which servers of the primary have become voters.

@@ -83,7 +83,7 @@ fn rests(shared: &Shared, datacenter: usize) -> bool {
     let statuses: Vec<_> = running.iter().map(|context| context.replica.status()).collect();
     let last = statuses.iter().filter_map(|status| status.last_log).max();
     statuses.iter().all(|status| status.last_log == last && Some(status.applied) == last)
-        && running.iter().all(|context| has_renewed(context, shared.clock.now()))
+        && running.iter().all(|context| has_renewed(shared, context))
 }
 
 /// Whether every rotation has come to its end (the liveness of `rotation_resumes`). One waits while nothing may be issued. The leader is done
@@ -95,15 +95,18 @@ fn is_rotated(state: &State) -> bool {
 }
 
 /// Whether a server's issuer and its server certificate have more than a third of their lives left: both are renewed at half life.
-fn has_renewed(context: &Context, now: Timestamp) -> bool {
-    let applied = context.replica.state();
+fn has_renewed(shared: &Shared, context: &Context) -> bool {
+    let (applied, now) = (context.replica.state(), shared.clock.now());
     let issuer = context.desk.issuer().and_then(|id| applied.state.issuer(&id).cloned());
     let member = applied.state.member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
     let is_young = |begins: Timestamp, ends: Timestamp| ends.since(now) > ends.since(begins) / 3;
     // One that was signed while the clocks were behind the log's time begins earlier by the gap, which was no part of its life.
     let signed_at = |issuer: &Issuer| issuer.not_after.minus(applied.state.ca_config().config.intermediate_ttl);
-    issuer.is_some_and(|issuer| is_young(issuer.not_before.max(signed_at(&issuer)), issuer.not_after))
+    // A primary whose clocks are behind signs one that is old as it comes: the secondary renews it at half of what is left.
+    let came_at = |issuer: &Issuer| shared.book().issuers_came_at.get(&issuer.id).copied().unwrap_or(issuer.not_before);
+    let begins = |issuer: &Issuer| issuer.not_before.max(signed_at(issuer)).max(came_at(issuer));
+    issuer.is_some_and(|issuer| is_young(begins(&issuer), issuer.not_after))
         && certificate.is_some_and(|certificate| is_young(certificate.not_before, certificate.not_after))
 }
 
@@ -131,11 +134,13 @@ pub fn standing(shared: &Shared) -> String {
             status.committed,
             status.applied,
             context.desk.issuer().is_some(),
-            has_renewed(&context, shared.clock.now()),
+            has_renewed(shared, &context),
             is_rotated(&context.replica.state().state),
             context.troubles.list(),
         )
     });
+    // Before the book is locked: `has_renewed` reads it.
+    let lines: Vec<String> = lines.collect();
     let book = shared.book();
     let agents = agents(shared).filter(|agent| !agent_rests_by(&book, agent)).map(|agent| {
         let reason = book.restless_agents.get(&(agent.host.clone(), agent.starts()));
@@ -143,5 +148,5 @@ pub fn standing(shared: &Shared) -> String {
     });
     let agents: Vec<String> = agents.chain(not_converged(shared)).collect();
     let open = format!("{} open jobs, registers read: {}", shared.open_jobs(), book.has_read_registers);
-    lines.chain(agents).chain(std::iter::once(open)).collect::<Vec<_>>().join("; ")
+    lines.into_iter().chain(agents).chain(std::iter::once(open)).collect::<Vec<_>>().join("; ")
 }
