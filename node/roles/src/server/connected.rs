@@ -71,9 +71,19 @@ struct Holder {
 #[derive(Clone, Copy, Debug)]
 struct Twins {
     addresses: (IpAddr, IpAddr),
-    first_seen: Instant,
-    last_seen: Instant,
+    /// When this server itself saw both, first and last.
+    seen: Option<(Instant, Instant)>,
+    /// When another server last said that it is sure of them. That is not passed on: it would go round for as long as an agent changes servers.
+    heard_at: Option<Instant>,
     is_reported: bool,
+}
+
+/// How a server learns of two processes.
+#[derive(Clone, Copy)]
+enum Evidence {
+    /// One of them holds a stream here.
+    Seen,
+    Heard,
 }
 
 /// An agent of which two processes run.
@@ -191,7 +201,7 @@ impl ConnectedAgents {
         drop(agents);
         self.changed.notify_one();
         if let Some(other) = other {
-            self.see_twins(public_key, address.ip(), other.address.ip());
+            self.note_twins(public_key, address.ip(), other.address.ip(), Evidence::Seen);
         }
         if process != 0 {
             self.tell_of(public_key, false);
@@ -217,13 +227,13 @@ impl ConnectedAgents {
 
     /// Whether two processes seem to have this key. One that was started anew may seem so for some seconds.
     pub fn has_twin(&self, public_key: &Digest) -> bool {
-        self.twins().get(public_key).is_some_and(Twins::are_seen)
+        self.twins().get(public_key).is_some_and(Twins::are_known)
     }
 
     /// The agents of which two processes run.
     pub fn twin_agents(&self) -> Vec<TwinAgents> {
         let twins = self.twins();
-        let sure = twins.iter().filter(|(_, twins)| twins.are_seen() && twins.are_sure());
+        let sure = twins.iter().filter(|(_, twins)| twins.are_sure());
         sure.map(|(key, twins)| TwinAgents { public_key: *key, addresses: twins.addresses }).collect()
     }
 
@@ -250,10 +260,10 @@ impl ConnectedAgents {
             let other =
                 streams.split_first().and_then(|(one, rest)| Some((one, rest.iter().find(|it| it.differs(one))?)));
             if let Some((one, other)) = other {
-                self.see_twins(key, one.address.ip(), other.address.ip());
+                self.note_twins(key, one.address.ip(), other.address.ip(), Evidence::Seen);
             }
         }
-        self.twins().retain(|_, twins| twins.are_seen());
+        self.twins().retain(|_, twins| twins.are_known());
         let known: Vec<Digest> = self.twins().keys().copied().collect();
         known.into_iter().filter(|key| self.lock().contains_key(key)).for_each(|key| self.tell_of(key, false));
     }
@@ -273,8 +283,10 @@ impl ConnectedAgents {
         let (agents, twins) = (self.lock(), self.twins());
         let tell = |(key, is_current): (Digest, bool)| {
             let holder = *agents.get(&key)?.streams.last()?;
-            let other =
-                twins.get(&key).filter(|twins| twins.are_seen()).map(|twins| twins.other_than(holder.address.ip()));
+            let other = twins
+                .get(&key)
+                .filter(|twins| twins.are_seen_for_long())
+                .map(|twins| twins.other_than(holder.address.ip()));
             Some(here(&key, holder, is_current, other))
         };
         Some(AgentsHere { agents: told.into_iter().filter_map(tell).collect() })
@@ -289,7 +301,7 @@ impl ConnectedAgents {
                 .get(&key)
                 .and_then(|agent| agent.streams.iter().find(|it| it.process != there.process).copied());
             if let Some(own) = own {
-                self.see_twins(key, own.address.ip(), other);
+                self.note_twins(key, own.address.ip(), other, Evidence::Seen);
             }
         }
         self.untold().now.clear();
@@ -301,21 +313,25 @@ impl ConnectedAgents {
         self.has_untold.notify_one();
     }
 
-    fn see_twins(&self, public_key: Digest, one: IpAddr, other: IpAddr) {
+    fn note_twins(&self, public_key: Digest, one: IpAddr, other: IpAddr, evidence: Evidence) {
         let now = Instant::now();
         let mut twins = self.twins();
         if twins.len() >= TOLD_MAX && !twins.contains_key(&public_key) {
             return;
         }
         let addresses = (one.min(other), one.max(other));
-        let new = Twins { addresses, first_seen: now, last_seen: now, is_reported: false };
-        let seen = twins.entry(public_key).or_insert(new);
-        if !seen.are_seen() {
-            *seen = new;
+        let new = Twins { addresses, seen: None, heard_at: None, is_reported: false };
+        let pair = twins.entry(public_key).or_insert(new);
+        if !pair.are_known() {
+            *pair = new;
         }
-        (seen.addresses, seen.last_seen) = (addresses, now);
-        if seen.are_sure() && !seen.is_reported {
-            seen.is_reported = true;
+        pair.addresses = addresses;
+        match evidence {
+            Evidence::Seen => pair.seen = Some((pair.seen_lately().map_or(now, |(first, _)| first), now)),
+            Evidence::Heard => pair.heard_at = Some(now),
+        }
+        if pair.are_sure() && !pair.is_reported {
+            pair.is_reported = true;
             drop(twins);
             let node = self.lock().get(&public_key).map(|agent| agent.node.to_string()).unwrap_or_default();
             log::error!(%node, from = %one, and = %other, "two processes run with one agent's key: a data directory was copied");
@@ -351,10 +367,10 @@ impl AgentRegistry for ConnectedAgents {
             self.changed.notify_one();
             if let Some(own) = own {
                 both.push(here(&key, own, false, Some(address)));
+                self.note_twins(key, address, own.address.ip(), Evidence::Seen);
             }
-            let other = own.map(|own| own.address.ip()).or_else(|| there.other.parse().ok());
-            if let Some(other) = other {
-                self.see_twins(key, address, other);
+            if let Ok(other) = there.other.parse() {
+                self.note_twins(key, address, other, Evidence::Heard);
             }
         }
         AgentsHere { agents: both }
@@ -369,12 +385,24 @@ impl Holder {
 }
 
 impl Twins {
-    fn are_seen(&self) -> bool {
-        self.last_seen.elapsed() < TWINS_FOR
+    fn seen_lately(&self) -> Option<(Instant, Instant)> {
+        self.seen.filter(|(_, last)| last.elapsed() < TWINS_FOR)
+    }
+
+    fn are_heard_of(&self) -> bool {
+        self.heard_at.is_some_and(|at| at.elapsed() < TWINS_FOR)
+    }
+
+    fn are_seen_for_long(&self) -> bool {
+        self.seen_lately().is_some_and(|(first, last)| last.duration_since(first) >= TWINS_AFTER)
+    }
+
+    fn are_known(&self) -> bool {
+        self.seen_lately().is_some() || self.are_heard_of()
     }
 
     fn are_sure(&self) -> bool {
-        self.last_seen.duration_since(self.first_seen) >= TWINS_AFTER
+        self.are_seen_for_long() || self.are_heard_of()
     }
 
     fn other_than(&self, address: IpAddr) -> IpAddr {

@@ -104,6 +104,37 @@ async fn two_processes_with_one_key_are_seen_on_one_server_and_on_two_and_by_a_t
     drop(first);
 }
 
+/// The host has lost its power, so its former connection stays until the server's pings find it dead.
+#[tokio::test(start_paused = true)]
+async fn no_server_takes_an_agent_that_was_started_anew_for_two() {
+    let servers = Two::new();
+    let former = enter(&servers.one, 1, 5);
+    let _new = enter(&servers.one, 1, 6);
+    servers.tell();
+    servers.go_on(2).await;
+    drop(former);
+    for round in 0..8 {
+        servers.go_on(1).await;
+        assert_eq!((servers.one.twin_agents(), servers.other.twin_agents()), (vec![], vec![]), "round {round}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pair_that_has_ended_is_forgotten_while_the_one_that_is_left_changes_its_server() {
+    let servers = Two::new();
+    let (mut left, copy) = (enter(&servers.one, 1, 5), enter(&servers.one, 2, 6));
+    servers.go_on(4).await;
+    assert_eq!(servers.one.twin_agents().len(), 1);
+    drop(copy);
+    for server in [&servers.other, &servers.one].repeat(2) {
+        drop(left);
+        left = enter(server, 1, 5);
+        servers.go_on(2).await;
+    }
+    assert_eq!((servers.one.twin_agents(), servers.other.twin_agents()), (vec![], vec![]));
+    assert!(!servers.one.has_twin(&KEY) && !servers.other.has_twin(&KEY));
+}
+
 #[tokio::test(start_paused = true)]
 async fn agents_of_former_releases_say_no_number_and_are_never_taken_for_two() {
     let servers = Two::new();
