@@ -120,8 +120,12 @@ impl LogClock {
 
     /// Where the log's time may be set back to when the clocks show `clocks`: never below where it stood before it jumped past them.
     pub(crate) fn earliest(&self, clocks: Timestamp) -> Option<Timestamp> {
-        let jump = self.jumps.iter().find(|jump| jump.to > clocks)?;
-        Some(clocks.max(jump.from))
+        Some(clocks.max(self.jump_past(clocks)?.from))
+    }
+
+    /// The first jump that led past what the clocks show.
+    pub(crate) fn jump_past(&self, clocks: Timestamp) -> Option<Jump> {
+        self.jumps.iter().find(|jump| jump.to > clocks).copied()
     }
 
     pub(crate) fn set_back(&mut self, from: Timestamp, to: Timestamp) {

@@ -33,6 +33,9 @@ impl State {
         let Some(to) = self.clock.earliest(clocks).filter(|to| *to < self.now) else {
             return refused("it did not jump past the clocks: it goes slower until they have caught up");
         };
+        if let Some(jump) = self.clock.jump_past(clocks) {
+            self.advance_token_ends(change, jump.to, self.now.since(to));
+        }
         Arc::make_mut(&mut self.clock).set_back(self.now, to);
         (self.now, change.now) = (to, to);
         self.forget_what_was_heard_later(to);

@@ -1,6 +1,10 @@
 //! The one-time tokens with which servers, datacenters and agents join, as an operator sees them: those that nobody has used yet, and their
 //! deletion. Each kind has few places, and an unused token keeps its own until it ends.
 
+use std::time::Duration;
+
+use imbl::OrdMap;
+
 use super::{Change, State, check};
 use crate::{
     id::{Digest, Revision},
@@ -91,4 +95,37 @@ impl State {
         }
         Ok(Outcome::Done)
     }
+
+    /// The log's time goes back by `gap`, behind a jump to `jumped_to`: a token that was made since would live that much longer. Tokens have no
+    /// time of their making, so each one that ends after the jump keeps the life that it had left.
+    pub(super) fn advance_token_ends(&mut self, change: &mut Change, jumped_to: Timestamp, gap: Duration) {
+        if advance(&mut self.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+            change.touch(WatchKey::JoinTokens);
+        }
+        if advance(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+            change.touch(WatchKey::FederationTokens);
+        }
+        if advance(&mut self.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+            change.touch(WatchKey::AgentTokens);
+        }
+    }
+}
+
+/// Lets the tokens that end after `jumped_to` end earlier by `gap`; whether there was one.
+fn advance<T: Clone>(
+    tokens: &mut OrdMap<Digest, T>,
+    end_of: fn(&mut T) -> &mut Timestamp,
+    jumped_to: Timestamp,
+    gap: Duration,
+) -> bool {
+    let mut has_changed = false;
+    for (secret, mut token) in tokens.clone() {
+        let end = end_of(&mut token);
+        if *end > jumped_to {
+            *end = end.minus(gap);
+            tokens.insert(secret, token);
+            has_changed = true;
+        }
+    }
+    has_changed
 }

@@ -1,6 +1,11 @@
 //! One-time tokens that nobody has used: they are listed, and deleted to make room.
 
-use carrack_authority::{Command, Outcome, agent::AgentToken, id::Revision, member::JOIN_TOKENS_MAX, state::Joiner};
+use std::collections::BTreeMap;
+
+use carrack_authority::{
+    Command, Outcome, agent::AgentToken, federation::FederationToken, id::Revision, member::JOIN_TOKENS_MAX,
+    state::Joiner,
+};
 
 use crate::{rotations::refused, world::*};
 
@@ -38,4 +43,30 @@ fn an_unused_token_is_deleted_and_makes_room_and_a_used_one_stays() {
     assert_eq!(propose(&mut state, START, join.clone()), Outcome::Done);
     assert!(refused(&mut state, delete(last.secret)).contains("it was used"));
     assert_eq!(propose(&mut state, START, join), Outcome::Done, "its answer may have been lost");
+}
+
+#[test]
+fn a_token_that_was_made_by_wrong_clocks_gains_no_life_when_the_time_is_set_back() {
+    let mut state = issuing();
+    raise(&mut state);
+    let before = Command::CreateJoinToken(join_token("before", START.plus(DAY)));
+    assert_eq!(propose(&mut state, START, before), Outcome::Done);
+    let (ahead, clocks) = (DAY * 800, START.plus(HOUR));
+    let wrong = clocks.plus(ahead);
+    let (expires_at, created) = (wrong.plus(HOUR), Revision(0));
+    let agent = AgentToken { secret: digest("agent"), node: name("web-1"), expires_at, consumed: None, created };
+    let federation =
+        FederationToken { secret: digest("federation"), datacenter: name("dc2"), expires_at, consumed: None, created };
+    for command in [
+        Command::CreateJoinToken(join_token("b", expires_at)),
+        Command::CreateFederationToken(federation),
+        Command::CreateAgentToken(agent),
+        Command::RecordClocks { ahead },
+        Command::SetTimeBack { clocks },
+    ] {
+        assert_eq!(propose(&mut state, wrong, command), Outcome::Done);
+    }
+    let ends: BTreeMap<_, _> = state.unused_tokens().map(|token| (token.name.to_string(), token.expires_at)).collect();
+    let in_an_hour = ["b", "dc2", "web-1"].map(|name| (name.to_owned(), clocks.plus(HOUR)));
+    assert_eq!(ends, in_an_hour.into_iter().chain([("before".to_owned(), START.plus(DAY))]).collect());
 }
