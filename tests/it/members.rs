@@ -1,5 +1,7 @@
 //! Servers leave a datacenter: nobody is told that one is gone while the others cannot do without it.
 
+use std::net::SocketAddr;
+
 use carrack_assembly::Start;
 use carrack_authority::Command;
 use carrack_tests::{
@@ -52,7 +54,10 @@ fn a_removed_server_decides_nothing_and_says_why() {
     let mut cluster = Cluster::form(3);
     let (name, token) = (cluster.followers().remove(0), cluster.token.clone());
     cluster.server(&name).wait_until_ready();
-    cluster.any().carrack(&token, &["members", "remove", &name]).expect_output();
+    // By its id, it can be asked for again where an election has held it up.
+    let id = wait::until("its id", || cluster.server(&name).status(&token))["NodeId"].to_string();
+    let staying = cluster.servers.iter().find(|server| server.name != name).expect("there are three");
+    wait::until("its removal", || staying.carrack(&token, &["members", "remove", &id]).output_or_reason());
     let client = cluster.server(&name).client().with_token(&token);
     wait::until("the removed server to say that it was removed", || {
         let ready = client.send("GET", "/readyz", None)?;
@@ -87,20 +92,25 @@ async fn a_removal_that_waits_says_so_and_is_done_when_a_server_is_back() -> any
     proposed.await?.outcome.accepted()?;
 
     let (name, silent) = (datacenter.places[leaving].name.clone(), datacenter.places[off].name.clone());
-    let address = datacenter.places[leader].running().config().listen.http.expect("it listens for plain HTTP");
-    let command = |arguments: &[&str]| {
+    let addresses = [leader, leaving].map(|place| datacenter.places[place].running().config().listen.http);
+    let addresses = addresses.map(|address| address.expect("it listens for plain HTTP"));
+    let command_at = |address: SocketAddr, arguments: &[&str]| {
         let command = Carrack::new(arguments).env("CARRACK_HTTP_ADDR", format!("http://{address}"));
         let command = command.env("CARRACK_TOKEN", &token);
         tokio::task::block_in_place(|| command.run())
     };
+    let command = |arguments: &[&str]| command_at(addresses[0], arguments);
     let waits = command(&["members", "remove", &name]);
     assert_eq!(waits.code, Some(1), "{waits:?}");
     assert!(waits.errors.contains(&format!("{name} is not removed yet, keep it running")), "{waits:?}");
     assert!(waits.errors.contains(&format!("start {silent} again")) && !waits.errors.contains("ipe its"), "{waits:?}");
-    let status: Value = command(&["status", "--format", "json"]).expect_json();
-    let problems = status["Problems"].to_string();
-    assert!(problems.contains(&format!("{name} is not removed yet, keep it running")), "{problems}");
-    assert!(problems.contains(&format!("start {silent} again")), "{problems}");
+    // Only the leader knows, and that may be either of the two by now.
+    let says_why = |address: SocketAddr| {
+        let status: Value = command_at(address, &["status", "--format", "json"]).expect_json();
+        let words = [format!("{name} is not removed yet, keep it running"), format!("start {silent} again")];
+        words.iter().all(|words| status["Problems"].to_string().contains(words))
+    };
+    until("the leader's status says what the removal waits for", || addresses.into_iter().any(says_why)).await?;
 
     datacenter.places[off].start(Start::Again).await?;
     until("the server has left", || context.replica.state().state.member(node).is_none()).await?;
