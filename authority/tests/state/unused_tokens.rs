@@ -70,3 +70,15 @@ fn a_token_that_was_made_by_wrong_clocks_gains_no_life_when_the_time_is_set_back
     let in_an_hour = ["b", "dc2", "web-1"].map(|name| (name.to_owned(), clocks.plus(HOUR)));
     assert_eq!(ends, in_an_hour.into_iter().chain([("before".to_owned(), START.plus(DAY))]).collect());
 }
+
+#[test]
+fn a_token_from_before_a_jump_that_it_has_outlived_ends_early_by_the_gap() {
+    let mut state = issuing();
+    raise(&mut state);
+    assert_eq!(propose(&mut state, START, Command::CreateJoinToken(join_token("b", START.plus(DAY)))), Outcome::Done);
+    let ahead = HOUR * 2;
+    for command in [Command::RecordClocks { ahead }, Command::SetTimeBack { clocks: START }] {
+        assert_eq!(propose(&mut state, START.plus(ahead), command), Outcome::Done);
+    }
+    assert_eq!(state.unused_tokens().map(|token| token.expires_at).collect::<Vec<_>>(), [START.plus(HOUR * 22)]);
+}
