@@ -112,9 +112,9 @@ mod tests {
 
     #[test]
     fn openraft_s_own_runtime_suite_passes() {
-        // The suite allows its sleeps 10 to 20 ms of real time, which a busy machine exceeds. A fault of the runtime fails each try.
+        // The suite allows its sleeps 10 to 20 ms of real time, which a machine that stalls exceeds now and then.
         let passes = |_| std::panic::catch_unwind(openraft_rt::testing::Suite::<Runtime>::test_all).is_ok();
-        assert!((0..10).any(passes), "it failed ten times");
+        assert!((0..3).any(passes), "it failed three times");
     }
 
     #[test]

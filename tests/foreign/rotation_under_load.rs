@@ -113,11 +113,11 @@ impl Story {
                 self.wait_until_paused();
                 self.check_chains(number, "paused", &former);
                 kill_leader(&mut self.primary);
-                self.resume();
+                self.resume(id);
             }
             Phase::Activate => {
                 self.wait_until_paused();
-                self.resume();
+                self.resume(id);
                 kill_leader(&mut self.primary);
             }
             Phase::Follow => {
@@ -171,11 +171,11 @@ impl Story {
         });
     }
 
-    fn resume(&self) {
+    fn resume(&self, id: u64) {
         wait::until("the rotation to go on", || {
             let Err(reason) = self.primary.carrack(&["ca", "resume"]).output_or_reason() else { return Ok(()) };
             // It is over if a request whose answer was lost has let it go on.
-            wait::holds(self.status()?["Rotation"].is_null(), || reason)
+            wait::holds(self.status()?["LastRotation"]["ID"] == id, || reason)
         });
     }
 

@@ -29,7 +29,7 @@ pub(crate) fn status(server: &Server, token: &str) -> Result<Value, String> {
 }
 
 pub(crate) fn carrack(cluster: &Cluster, arguments: &[&str]) -> Value {
-    cluster.any().command(&cluster.token, arguments).run().expect_json()
+    cluster.carrack(arguments).expect_json()
 }
 
 pub(crate) fn rotate(cluster: &Cluster, flags: &[&str]) -> u64 {

@@ -191,7 +191,7 @@ impl Cluster {
     }
 
     /// Runs a command with the management token, and again if it meets an election: a machine that stalls can cause one at any time. Every other
-    /// failure is given back.
+    /// failure is given back. The first try may have taken effect, and then a command that cannot be done twice fails.
     ///
     /// # Panics
     /// Panics if no server comes to lead.
@@ -200,7 +200,8 @@ impl Cluster {
         wait::until("a leader that answers", || {
             let ended = self.any().carrack(&self.token, arguments);
             let met_election = ended.code == Some(1) && LEADER_LOST.iter().any(|words| ended.errors.contains(words));
-            if met_election { Err(format!("{ended:?}")) } else { Ok(ended) }
+            // A lone server has no election: what it loses is a fault.
+            if met_election && self.servers.len() > 1 { Err(format!("{ended:?}")) } else { Ok(ended) }
         })
     }
 
