@@ -119,8 +119,7 @@ fn after_years_nothing_is_issued_or_deleted_until_an_operator_sets_the_time_back
     let refused = cluster.carrack(&["leaf", "get", "web", "--out", "/nowhere"]);
     assert!(refused.code == Some(1) && refused.errors.contains("`carrack clock set-back`"), "{refused:?}");
 
-    let back =
-        wait::until("a majority's clocks to answer", || cluster.carrack(&["clock", "set-back"]).output_or_reason());
+    let back = cluster.carrack(&["clock", "set-back"]).expect_output();
     assert!(back.contains("agrees with the servers' clocks"), "{back}");
     for server in &mut cluster.servers {
         server.wait_until_ready();
