@@ -53,6 +53,8 @@ pub(super) struct Agent {
     socket: PathBuf,
     /// Which service it is to be, if it may be several.
     wanted: Option<Name>,
+    /// The namespace that the user named, unless it is `default`.
+    namespace: Option<Name>,
     ports: ProxyPorts,
     mesh: Mesh,
     /// The service that it is, once it has a leaf.
@@ -70,11 +72,11 @@ pub(super) struct Verdict {
 }
 
 impl Agent {
-    pub(super) fn new(socket: PathBuf, wanted: Option<Name>, ports: ProxyPorts) -> Self {
+    pub(super) fn new(socket: PathBuf, wanted: Option<Name>, namespace: Option<Name>, ports: ProxyPorts) -> Self {
         let clock = ports.wall_clock.clone();
         let mesh = Mesh::new(TlsClock::new(move || clock.now()));
         let (service, channel) = (watch::Sender::new(None), watch::Sender::new(None));
-        Self { socket, wanted, ports, mesh, service, channel, trouble: Mutex::default() }
+        Self { socket, wanted, namespace, ports, mesh, service, channel, trouble: Mutex::default() }
     }
 
     pub(super) fn mesh(&self) -> &Mesh {
@@ -133,11 +135,29 @@ impl Agent {
         Ok(())
     }
 
+    fn is_wanted(&self, service: &Name) -> bool {
+        match (&self.wanted, &self.namespace) {
+            (Some(wanted), _) => wanted == service,
+            (None, Some(namespace)) => service.namespace() == namespace.as_str(),
+            (None, None) => true,
+        }
+    }
+
+    /// The requested identity, spelled as the user would type it.
+    fn describe_wanted(&self) -> String {
+        match (&self.wanted, &self.namespace) {
+            (Some(wanted), Some(_)) => format!("{}/{}", wanted.namespace(), wanted.local()),
+            (Some(wanted), None) => wanted.to_string(),
+            (None, Some(namespace)) => format!("a service of the namespace `{namespace}`"),
+            (None, None) => "a service".into(),
+        }
+    }
+
     /// Takes over the leaf of the wanted service.
     fn take(&self, svids: Vec<X509svid>) -> Result<(), Status> {
         let is_it = |svid: &X509svid| {
             let service = service_of(&svid.spiffe_id);
-            service.filter(|service| self.wanted.as_ref().is_none_or(|wanted| wanted == service))
+            service.filter(|service| self.is_wanted(service))
         };
         let names: Vec<String> = svids.iter().map(|svid| svid.spiffe_id.clone()).collect();
         let mut fitting = svids.into_iter().filter_map(|svid| Some((is_it(&svid)?, svid)));
@@ -150,7 +170,7 @@ impl Agent {
                 )));
             }
             (None, _) => {
-                let wanted = self.wanted.as_ref().map(ToString::to_string).unwrap_or_default();
+                let wanted = self.describe_wanted();
                 return Err(Status::failed_precondition(format!(
                     "this program is {}, not {wanted}. A binding rule that came after its login counts from the next one on: delete the login's \
                      token, which `carrack acl token list` shows",

@@ -119,12 +119,28 @@ pub enum ProxyError {
 /// Runs a proxy until it is dropped. `ready` is called once it has its leaf, with who it is.
 /// Boxed, because an `async fn` is compiled in each crate that awaits it, with all that it starts.
 pub fn run(options: ProxyOptions, ports: ProxyPorts, ready: Ready<'_>) -> BoxFuture<'_, Result<(), ProxyError>> {
-    Box::pin(serve(options, ports, ready))
+    run_in_namespace(options, None, ports, ready)
+}
+
+/// Like [`run`], for a user who named a namespace other than `default`. Without [`ProxyOptions::service`], the proxy accepts only an
+/// identity in that namespace.
+pub fn run_in_namespace(
+    options: ProxyOptions,
+    namespace: Option<Name>,
+    ports: ProxyPorts,
+    ready: Ready<'_>,
+) -> BoxFuture<'_, Result<(), ProxyError>> {
+    Box::pin(serve(options, namespace, ports, ready))
 }
 
 type Ready<'a> = Box<dyn FnOnce(&Name) + Send + 'a>;
 
-async fn serve(options: ProxyOptions, ports: ProxyPorts, ready: Ready<'_>) -> Result<(), ProxyError> {
+async fn serve(
+    options: ProxyOptions,
+    namespace: Option<Name>,
+    ports: ProxyPorts,
+    ready: Ready<'_>,
+) -> Result<(), ProxyError> {
     let metrics = Arc::new(ProxyMetrics::default());
     let mut tasks = JoinSet::new();
     if let Some(address) = options.metrics {
@@ -133,7 +149,7 @@ async fn serve(options: ProxyOptions, ports: ProxyPorts, ready: Ready<'_>) -> Re
     }
     // Before there is a leaf nobody is let wait: the ports are opened, and refuse nobody, after it.
     let network = ports.network.clone();
-    let agent = Arc::new(Agent::new(options.socket, options.service, ports));
+    let agent = Arc::new(Agent::new(options.socket, options.service, namespace, ports));
     let service = {
         let (following, agent) = (agent.clone(), agent.clone());
         tasks.spawn(async move { following.follow().await });
