@@ -6,6 +6,8 @@ use tempfile::TempDir;
 
 use super::agent::{agent, get, leaf_path};
 
+mod commands;
+
 fn made(ended: Ended, field: &str) -> String {
     let json: Value = ended.expect_json();
     json[field].as_str().unwrap_or_else(|| panic!("no {field} in {json}")).to_owned()

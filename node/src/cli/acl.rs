@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use carrack_api::http::parameters::BOOTSTRAP_SECRET;
+use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -15,6 +16,7 @@ use super::{
     error::CliError,
     files::{self, STANDARD_INPUT},
     output::{Format, Output, or_dash, visible},
+    scope::{Spelling, outside_namespace},
     token::duration_text,
 };
 
@@ -200,7 +202,9 @@ impl TokenCommand {
                 let answer = client.read(&route, &[]).await?;
                 match output.format() {
                     Format::Json => output.json(&answer),
-                    Format::Table => print_token(client.typed(&route, &answer)?, output),
+                    Format::Table => {
+                        print_token(client.typed(&route, &answer)?, Spelling::for_user(client).await, output)
+                    }
                 }
             }
             Self::Update { accessor, description, grants, roles } => {
@@ -211,13 +215,15 @@ impl TokenCommand {
                 let answer = change(client, &route, changes).await?;
                 match output.format() {
                     Format::Json => output.json(&answer),
-                    Format::Table => print_token(client.typed(&route, &answer)?, output),
+                    Format::Table => {
+                        print_token(client.typed(&route, &answer)?, Spelling::for_user(client).await, output)
+                    }
                 }
             }
             Self::Clone { accessor, description } => {
                 let body = description.as_ref().map_or_else(|| json!({}), |text| json!({ "Description": text }));
                 let answer = client.write(&format!("{}/clone", token_route(accessor)), &body).await?;
-                print_new_token(&answer, client, output)
+                print_new_token_as(&answer, Spelling::for_user(client).await, client, output)
             }
             Self::List { stale } => list_tokens(*stale, client, output).await,
             Self::Delete { accessor } => delete_token(accessor, client, output).await,
@@ -234,13 +240,13 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
     if given.trim().is_empty() {
         return Err(CliError::usage("no token was given", "name the accessor id of one: a variable may be empty"));
     }
+    let within = client.listed_namespace().map(|name| format!(" in the namespace `{name}`")).unwrap_or_default();
     let found = match client.read(&token_route(given), &[]).await {
         // Of a token that leaked people know the secret.
         Err(CliError::Refused { status: 404, .. }) => {
-            client.with_token(given.to_owned()).read(&token_route("self"), &[]).await.map_err(|error| match error {
+            client.with_token(given.to_owned()).unscoped().read(&token_route("self"), &[]).await.map_err(|error| match error {
                 CliError::Refused { text, .. } if text == "ACL not found" => CliError::Absent {
-                    what: "nothing is deleted: what was given is neither the accessor id of a token nor its secret"
-                        .into(),
+                    what: format!("nothing is deleted: what was given is neither the accessor id of a token{within} nor its secret"),
                     next: "`carrack acl token list` shows the accessor ids".into(),
                 },
                 error => error,
@@ -248,7 +254,11 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
         }
         found => found?,
     };
-    let accessor = client.typed::<AclToken>("GET /v1/acl/token", &found)?.accessor_id;
+    let AclToken { accessor_id: accessor, namespace, .. } = client.typed("GET /v1/acl/token", &found)?;
+    let namespace = namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
+    if client.listed_namespace().is_some_and(|named| named.as_str() != namespace) {
+        return Err(outside_namespace("the token", client));
+    }
     client.delete(&token_route(&accessor)).await?;
     deleted("token", &accessor, output)
 }
@@ -267,15 +277,25 @@ impl TokenCreateArgs {
     }
 }
 
+/// Prints a token that was created in the user's own namespace.
 pub(super) fn print_new_token(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    print_new_token_as(answer, Spelling::for_selection(&client.selection()), client, output)
+}
+
+fn print_new_token_as(
+    answer: &Value,
+    spelling: Spelling,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
     if output.format() == Format::Json {
         return output.json(answer);
     }
-    print_token(client.typed("PUT /v1/acl", answer)?, output)?;
+    print_token(client.typed("PUT /v1/acl", answer)?, spelling, output)?;
     output.line("\nThe secret is shown only now. To act with it: export CARRACK_TOKEN=<SecretID>")
 }
 
-fn print_token(token: AclToken, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_token(token: AclToken, spelling: Spelling, output: &mut Output<'_>) -> Result<(), CliError> {
     output.facts([
         ("AccessorID", Some(token.accessor_id.clone())),
         ("SecretID", Some(token.secret_id.clone()).filter(|secret| !secret.is_empty())),
@@ -283,7 +303,7 @@ fn print_token(token: AclToken, output: &mut Output<'_>) -> Result<(), CliError>
         ("Description", Some(token.description.clone()).filter(|text| !text.is_empty())),
         ("Policies", some_lines(link_names(token.policies.as_deref()))),
         ("Roles", some_lines(link_names(token.roles.as_deref()))),
-        ("Services", some_lines(services(token.service_identities.as_deref()))),
+        ("Services", some_lines(services(token.service_identities.as_deref(), token.namespace.as_deref(), spelling))),
         ("Nodes", some_lines(nodes(token.node_identities.as_deref()))),
         ("Made", Some(token.create_time).filter(|time| !time.is_empty())),
         ("Valid until", token.expiration_time),
@@ -296,10 +316,13 @@ async fn list_tokens(stale: bool, client: &Client, output: &mut Output<'_>) -> R
         return output.json(&answer);
     }
     let tokens: Vec<AclToken> = client.typed("/v1/acl/tokens", &answer)?;
+    let spelling = Spelling::for_selection(&client.selection());
     let rows = tokens.into_iter().map(|token| {
         let links = |links: &Option<Vec<AclLink>>| or_dash(Some(link_names(links.as_deref()).join(", ")));
         let (policies, roles) = (links(&token.policies), links(&token.roles));
-        let services = or_dash(Some(services(token.service_identities.as_deref()).join(", ")));
+        let services = or_dash(Some(
+            services(token.service_identities.as_deref(), token.namespace.as_deref(), spelling).join(", "),
+        ));
         let row = [token.accessor_id, token.description, policies, roles, services, or_dash(token.expiration_time)];
         (token.namespace, row)
     });

@@ -8,6 +8,7 @@ use super::{
     api::{AclLink, AclNodeIdentity, AclServiceIdentity},
     client::Client,
     error::CliError,
+    scope::{ServiceArg, Spelling},
 };
 
 /// What a token or a role may do.
@@ -27,7 +28,7 @@ pub struct GrantArgs {
 /// A service and the datacenters in which a token may be it.
 #[derive(Clone, Debug)]
 pub struct ServiceIdentityArg {
-    service: Name,
+    service: ServiceArg,
     datacenters: Vec<String>,
 }
 
@@ -42,10 +43,7 @@ fn service_identity(text: &str) -> Result<ServiceIdentityArg, SpiffeError> {
     let (service, datacenters) = text.split_once(':').unwrap_or((text, ""));
     let names = datacenters.split(',').filter(|name| !name.is_empty());
     let datacenters = names.map(|name| Name::parse("datacenter", name).map(|name| name.to_string()));
-    Ok(ServiceIdentityArg {
-        service: Name::parse_service("service", service)?,
-        datacenters: datacenters.collect::<Result<_, _>>()?,
-    })
+    Ok(ServiceIdentityArg { service: service.parse()?, datacenters: datacenters.collect::<Result<_, _>>()? })
 }
 
 fn node_identity(text: &str) -> Result<NodeIdentityArg, String> {
@@ -58,7 +56,8 @@ impl GrantArgs {
     /// The fields of what was given.
     pub(super) fn changes(&self) -> Vec<(&'static str, Value)> {
         let services = self.service_identities.iter();
-        let services = services.map(|of| json!({ "ServiceName": of.service.as_str(), "Datacenters": of.datacenters }));
+        let services =
+            services.map(|of| json!({ "ServiceName": of.service.to_string(), "Datacenters": of.datacenters }));
         let nodes = self.node_identities.iter();
         let nodes = nodes.map(|of| json!({ "NodeName": of.node.as_str(), "Datacenter": of.datacenter.as_str() }));
         let lists = [
@@ -93,11 +92,18 @@ pub(super) fn link_names(links: Option<&[AclLink]>) -> Vec<String> {
     links.map(|link| if link.name.is_empty() { link.id.clone() } else { link.name.clone() }).collect()
 }
 
-/// The services, as people read them.
-pub(super) fn services(identities: Option<&[AclServiceIdentity]>) -> Vec<String> {
-    let text = |identity: &AclServiceIdentity| match identity.datacenters.as_deref() {
-        None | Some([]) => identity.service_name.clone(),
-        Some(datacenters) => format!("{} in {}", identity.service_name, datacenters.join(", ")),
+/// Formats the service identities of a token or role. The server sends their names without the owner's `namespace`.
+pub(super) fn services(
+    identities: Option<&[AclServiceIdentity]>,
+    namespace: Option<&str>,
+    spelling: Spelling,
+) -> Vec<String> {
+    let text = |identity: &AclServiceIdentity| {
+        let service = spelling.format_in(namespace.unwrap_or_default(), &identity.service_name);
+        match identity.datacenters.as_deref() {
+            None | Some([]) => service,
+            Some(datacenters) => format!("{service} in {}", datacenters.join(", ")),
+        }
     };
     identities.unwrap_or_default().iter().map(text).collect()
 }

@@ -15,6 +15,7 @@ use super::{
     error::CliError,
     files,
     output::{Format, Output, or_dash},
+    scope::{NamespaceSelection, is_listed, outside_namespace},
     token::duration_text,
 };
 
@@ -129,7 +130,7 @@ pub struct RuleArgs {
     /// What a login gets: service, node, role or policy
     #[arg(long, value_name = "TYPE")]
     bind_type: Option<String>,
-    /// Of which name, such as '${value.account}'
+    /// Name to bind, such as '${value.account}'; with --namespace, a name without a namespace belongs to that one
     #[arg(long, value_name = "NAME")]
     bind_name: Option<String>,
     /// Which logins, such as 'value.namespace == shop'; default: all
@@ -353,33 +354,73 @@ fn offer_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
 }
 
 impl RuleArgs {
-    fn changes(&self) -> Vec<(&'static str, Value)> {
+    /// The fields to write. A rule belongs to no namespace, so the selected namespace becomes part of its bind name.
+    fn changes(&self, selection: &NamespaceSelection) -> Result<Vec<(&'static str, Value)>, CliError> {
+        let is_node = self.bind_type.as_deref() == Some("node");
+        if let Some(namespace) = selection.non_default().filter(|_| is_node) {
+            return Err(CliError::usage(
+                format!("cannot bind a node in the namespace `{namespace}`: nodes belong to the whole datacenter"),
+                "pass --namespace default",
+            ));
+        }
+        let bind_name = match &self.bind_name {
+            Some(name) if !is_node && !name.is_empty() && !name.contains('/') => {
+                // In `default` the name stays bare, because the auth method may map each login to its own namespace.
+                let namespace = selection.single()?.filter(|namespace| !namespace.is_default());
+                Some(namespace.map_or_else(|| name.clone(), |namespace| format!("{namespace}/{name}")))
+            }
+            name => name.clone(),
+        };
         let fields = [
             ("BindType", &self.bind_type),
-            ("BindName", &self.bind_name),
+            ("BindName", &bind_name),
             ("Selector", &self.selector),
             ("Description", &self.description),
         ];
-        fields.into_iter().filter_map(|(field, text)| Some((field, json!(text.as_ref()?)))).collect()
+        Ok(fields.into_iter().filter_map(|(field, text)| Some((field, json!(text.as_ref()?)))).collect())
+    }
+}
+
+/// Whether a rule binds a name in the selected namespace. A rule that takes its namespace from a variable can bind in any.
+fn is_rule_listed(rule: &Value, client: &Client) -> bool {
+    let name = rule["BindName"].as_str().unwrap_or_default();
+    name.split_once('/').is_some_and(|(namespace, _)| namespace.contains("${")) || is_listed(name, client)
+}
+
+/// Fails if the rule does not exist or binds a name outside the selected namespace.
+async fn check_rule(route: &str, client: &Client) -> Result<(), CliError> {
+    if is_rule_listed(&client.read(route, &[]).await?, client) {
+        Ok(())
+    } else {
+        Err(outside_namespace("the name that this rule binds", client))
     }
 }
 
 impl RuleCommand {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        // The binding-rule routes refuse a namespace.
+        let (selection, client) = (client.selection(), &client.unscoped());
         match self {
             Self::Create { method, rule } => {
                 let mut body = json!({ "AuthMethod": method });
-                for (field, value) in rule.changes() {
+                for (field, value) in rule.changes(&selection)? {
                     body[field] = value;
                 }
                 print_rule(&client.write("/v1/acl/binding-rule", &body).await?, client, output)
             }
             Self::Update { id, rule } => {
-                print_rule(&change(client, &rule_route(id), rule.changes()).await?, client, output)
+                let (route, changes) = (rule_route(id), rule.changes(&selection)?);
+                if client.listed_namespace().is_some() {
+                    check_rule(&route, client).await?;
+                }
+                print_rule(&change(client, &route, changes).await?, client, output)
             }
             Self::Test(asked) => test(asked, client, output).await,
             Self::List => {
-                let answer = client.read(RULES, &[]).await?;
+                let mut answer = client.read(RULES, &[]).await?;
+                if let Some(rules) = answer.as_array_mut() {
+                    rules.retain(|rule| is_rule_listed(rule, client));
+                }
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
@@ -393,7 +434,7 @@ impl RuleCommand {
             Self::Delete { id } => {
                 let route = rule_route(id);
                 // The route deletes what is not there too.
-                client.read(&route, &[]).await?;
+                check_rule(&route, client).await?;
                 client.delete(&route).await?;
                 deleted("binding rule", id, output)
             }

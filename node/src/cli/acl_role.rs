@@ -10,6 +10,7 @@ use super::{
     client::Client,
     error::CliError,
     output::{Format, Output, or_dash},
+    scope::Spelling,
 };
 
 /// Roles.
@@ -66,9 +67,9 @@ impl RoleCommand {
                 for (field, value) in grants.changes() {
                     body[field] = value;
                 }
-                print(&client.write("/v1/acl/role", &body).await?, client, output)
+                print(&client.write("/v1/acl/role", &body).await?, client, output).await
             }
-            Self::Read { role } => print(&client.read(&by_name_or_id(role), &[]).await?, client, output),
+            Self::Read { role } => print(&client.read(&by_name_or_id(role), &[]).await?, client, output).await,
             Self::Update { role, name, description, grants } => {
                 let route = by_id(role, client).await?;
                 let texts = [("Name", name), ("Description", description)];
@@ -78,6 +79,7 @@ impl RoleCommand {
                     client,
                     output,
                 )
+                .await
             }
             Self::List => list(client, output).await,
             Self::Delete { role } => {
@@ -102,17 +104,18 @@ async fn by_id(role: &str, client: &Client) -> Result<String, CliError> {
     Ok(format!("/v1/acl/role/{}", segment(&found.id)))
 }
 
-fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
         return output.json(answer);
     }
     let role: AclRole = client.typed("/v1/acl/role", answer)?;
+    let spelling = Spelling::for_user(client).await;
     output.facts([
         ("ID", Some(role.id)),
         ("Name", Some(role.name)),
         ("Description", Some(role.description).filter(|text| !text.is_empty())),
         ("Policies", some_lines(link_names(role.policies.as_deref()))),
-        ("Services", some_lines(services(role.service_identities.as_deref()))),
+        ("Services", some_lines(services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling))),
         ("Nodes", some_lines(nodes(role.node_identities.as_deref()))),
     ])
 }
@@ -123,9 +126,11 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
         return output.json(&answer);
     }
     let roles: Vec<AclRole> = client.typed("/v1/acl/roles", &answer)?;
+    let spelling = Spelling::for_selection(&client.selection());
     let rows = roles.into_iter().map(|role| {
         let policies = or_dash(Some(link_names(role.policies.as_deref()).join(", ")));
-        let services = or_dash(Some(services(role.service_identities.as_deref()).join(", ")));
+        let services =
+            or_dash(Some(services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling).join(", ")));
         (role.namespace, [role.id, role.name, policies, services, role.description])
     });
     print_list(["ID", "Name", "Policies", "Services", "Description"], rows, client, output)

@@ -7,7 +7,7 @@ use carrack_host::config::{Loaded, agent::AgentConfig};
 use carrack_roles::{agent::directory::AGENT_FILE, server::token_text::BadToken};
 use clap::{Args, Subcommand};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     acl_login::{SERVICE_ACCOUNT_TOKEN, ShownArgs},
@@ -15,6 +15,7 @@ use super::{
     client::Client,
     error::CliError,
     output::{Format, Output, or_dash, visible, yes_or_no},
+    scope::{Spelling, is_listed},
     server::token_text,
     settings::{AgentFlags, ConfigArgs},
 };
@@ -110,11 +111,20 @@ impl AgentCommand {
 }
 
 async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(CACHE_ROUTE, &[]).await?;
+    let mut answer = client.unscoped().read(CACHE_ROUTE, &[]).await?;
+    if let Some(leaves) = answer.get_mut("Leaves").and_then(Value::as_array_mut) {
+        leaves.retain(|leaf| is_listed(leaf["Service"].as_str().unwrap_or_default(), client));
+    }
     if output.format() == Format::Json {
         return output.json(&answer);
     }
     let cache: AgentCache = client.typed(CACHE_ROUTE, &answer)?;
+    // Only a server can look up the token, and this command must not wait for one during an outage.
+    let spelling = if cache.server.is_some() {
+        Spelling::for_user(client).await
+    } else {
+        Spelling::for_selection(&client.selection())
+    };
     output.facts([
         ("Agent", Some(cache.node_name)),
         ("Datacenter", Some(cache.datacenter)),
@@ -132,7 +142,7 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
     output.line("")?;
     let rows = cache.leaves.iter().map(|leaf| {
         [
-            leaf.service.clone(),
+            spelling.format(&leaf.service),
             leaf.accessor.clone(),
             leaf.valid_before.clone(),
             leaf.renews_at.clone(),

@@ -13,7 +13,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::{api::segment, connection::Connection, error::CliError, files, inspect::NOT_PEM};
+use super::{
+    api::segment, connection::Connection, error::CliError, files, inspect::NOT_PEM, scope::NamespaceSelection,
+};
 
 /// A server that does not accept a connection in this time is not there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,10 +30,12 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 const ERROR_TEXT_BYTES_MAX: usize = 2048;
 
 /// Speaks to one server.
+#[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
     connection: Connection,
     header: Option<(&'static str, String)>,
+    sends_namespace: bool,
 }
 
 impl Client {
@@ -44,10 +48,11 @@ impl Client {
             .no_proxy()
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
-        Ok(Self { http: builder.build().map_err(setup)?, connection, header: None })
+        Ok(Self { http: builder.build().map_err(setup)?, connection, header: None, sends_namespace: true })
     }
 
-    /// A client of another address that acts with the same token and trusts the same CAs.
+    /// A client of another address that acts with the same token and trusts the same CAs. It sends the namespace even if this
+    /// client is [unscoped](Self::unscoped).
     pub fn at(&self, address: String) -> Result<Self, CliError> {
         Self::new(Connection { address, ..self.connection.clone() })
     }
@@ -55,7 +60,25 @@ impl Client {
     /// The same client with another token.
     pub fn with_token(&self, token: String) -> Self {
         let connection = Connection { token: Some(token), ..self.connection.clone() };
-        Self { http: self.http.clone(), connection, header: None }
+        Self { connection, ..self.clone() }
+    }
+
+    /// The same client for requests that must not carry a namespace. It still reports the user's [selection](Self::selection).
+    #[must_use]
+    pub fn unscoped(&self) -> Self {
+        Self { sends_namespace: false, ..self.clone() }
+    }
+
+    /// The same client for requests about another namespace.
+    #[must_use]
+    pub fn in_namespace(&self, namespace: &str) -> Self {
+        let connection = Connection { namespace: Some(namespace.to_owned()), ..self.connection.clone() };
+        Self { connection, sends_namespace: true, ..self.clone() }
+    }
+
+    /// Whether requests carry a token.
+    pub fn has_token(&self) -> bool {
+        self.connection.token.is_some()
     }
 
     /// The server's address.
@@ -63,16 +86,9 @@ impl Client {
         &self.connection.address
     }
 
-    /// The namespace that the command is about, if one was named. `*` is for lists.
-    pub fn namespace(&self) -> Result<Option<Name>, CliError> {
-        if self.lists_every_namespace() {
-            let what = "`*` stands for all namespaces, which can only be listed";
-            return Err(CliError::usage(
-                what,
-                "name the namespace that is meant with --namespace or CARRACK_NAMESPACE",
-            ));
-        }
-        Ok(self.listed_namespace())
+    /// The namespace that the user selected with the flag or the environment.
+    pub fn selection(&self) -> NamespaceSelection {
+        NamespaceSelection::from_validated(self.connection.namespace.as_deref())
     }
 
     /// The namespace to which a list is held; `None`: none was named, or `*` for all.
@@ -161,7 +177,7 @@ impl Client {
         value: Option<String>,
     ) -> Result<Value, CliError> {
         let header = value.map(|value| (name, value));
-        Self { http: self.http.clone(), connection: self.connection.clone(), header }.write(path, body).await
+        Self { header, ..self.clone() }.write(path, body).await
     }
 
     /// Deletes what a route names.
@@ -211,7 +227,7 @@ impl Client {
         if let Some(token) = &self.connection.token {
             builder = builder.header("X-Consul-Token", token);
         }
-        if let Some(namespace) = &self.connection.namespace {
+        if let Some(namespace) = self.connection.namespace.as_ref().filter(|_| self.sends_namespace) {
             builder = builder.header("X-Consul-Namespace", namespace);
         }
         if let Some((name, value)) = &self.header {

@@ -13,6 +13,7 @@ use super::{
     error::CliError,
     files,
     output::{Format, Output, visible},
+    scope::Spelling,
 };
 
 const ROUTE: &str = "/v1/config";
@@ -30,7 +31,12 @@ pub(super) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
         client.write(ROUTE, &entry).await?;
         let name = field(&entry, "name").and_then(Value::as_str).unwrap_or_default().to_owned();
         if output.format() == Format::Table {
-            output.line(&format!("The intentions of {} are those of the file.", visible(&name)))?;
+            let namespace = field(&entry, "namespace").and_then(Value::as_str).filter(|text| !text.is_empty());
+            let shown = match namespace {
+                Some(namespace) if !name.contains('/') => Spelling::for_user(client).await.format_in(namespace, &name),
+                Some(_) | None => name.clone(),
+            };
+            output.line(&format!("The intentions of {} are those of the file.", visible(&shown)))?;
         }
         written.push(name);
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use carrack_authority::{given::Given, spiffe::Name};
 
-use super::{error::CliError, files};
+use super::{error::CliError, files, scope::NamespaceSelection};
 
 /// The address without any setting.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:8500";
@@ -21,7 +21,7 @@ pub struct ConnectionArgs {
     /// PEM file of the CAs to trust for https, or a directory of such files [env: CARRACK_CACERT, CONSUL_CACERT, CONSUL_CAPATH]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Connection")]
     pub cacert: Option<PathBuf>,
-    /// Namespace of what the command is about; `*` lists that of all [env: CARRACK_NAMESPACE, CONSUL_NAMESPACE; default: the token's]
+    /// Namespace for commands that act on services, intentions or ACLs; `*` lists all namespaces [env: CARRACK_NAMESPACE, CONSUL_NAMESPACE; default: the token's]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
     pub namespace: Option<String>,
 }
@@ -68,8 +68,7 @@ impl ConnectionArgs {
             (None, Some(path)) => Some(files::text(path.as_ref())?.trim().to_owned()),
             (token, _) => token,
         };
-        let namespace = self.namespace.clone().or_else(|| variable("CARRACK_NAMESPACE", "CONSUL_NAMESPACE"));
-        let namespace = namespace.map(|name| checked_namespace(&name)).transpose()?;
+        let namespace = self.validated_namespace(environment)?;
         let address = normalised(address.as_deref().unwrap_or(DEFAULT_ADDRESS), is_tls)?;
         // The directory of a Consul that was here matters where there is somebody to trust.
         let directory = || set("CONSUL_CAPATH").filter(|_| address.starts_with("https://")).map(str::to_owned);
@@ -77,6 +76,22 @@ impl ConnectionArgs {
         let cacert = self.cacert.clone().or_else(|| cacert.map(PathBuf::from));
         Ok(Connection { address, token, cacert, namespace })
     }
+
+    /// The namespace that flags and environment select, for commands that do not connect to a server.
+    pub(super) fn selection(&self, environment: &BTreeMap<String, String>) -> Result<NamespaceSelection, CliError> {
+        Ok(NamespaceSelection::from_validated(self.validated_namespace(environment)?.as_deref()))
+    }
+
+    fn validated_namespace(&self, environment: &BTreeMap<String, String>) -> Result<Option<String>, CliError> {
+        let named = self.namespace.as_deref().or_else(|| namespace_variable(environment).map(|(_, value)| value));
+        named.map(checked_namespace).transpose()
+    }
+}
+
+/// The name and value of the environment variable that selects the namespace, if one is set.
+pub(super) fn namespace_variable(environment: &BTreeMap<String, String>) -> Option<(&'static str, &str)> {
+    let variables = ["CARRACK_NAMESPACE", "CONSUL_NAMESPACE"].into_iter();
+    variables.filter_map(|name| Some((name, environment.get(name)?.trim()))).find(|(_, value)| !value.is_empty())
 }
 
 /// Whether TLS is asked for. Go's tools take a word that they do not know for no, with a warning; what people mean by it is read here.

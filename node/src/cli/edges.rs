@@ -1,6 +1,5 @@
 //! `carrack edges` and `carrack intention suggest`: who talks to whom, and the intentions that this needs.
 
-use carrack_authority::spiffe::Name;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -9,9 +8,8 @@ use super::{
     api::segment,
     client::Client,
     error::CliError,
-    leaf::service_name,
     output::{Format, Output, visible},
-    scope::{is_listed, service_in_namespace, with_namespace},
+    scope::{ServiceArg, Spelling, is_listed},
 };
 
 const ROUTE: &str = "/v1/carrack/edges";
@@ -20,8 +18,8 @@ const ROUTE: &str = "/v1/carrack/edges";
 #[derive(Clone, Debug, Args)]
 pub struct EdgesArgs {
     /// Those of this service alone, whichever end it is
-    #[arg(value_name = "SERVICE", value_parser = service_name)]
-    pub service: Option<Name>,
+    #[arg(value_name = "SERVICE")]
+    pub service: Option<ServiceArg>,
     /// Those alone that were denied last
     #[arg(long)]
     pub denied: bool,
@@ -68,7 +66,7 @@ async fn read(client: &Client) -> Result<(Value, Vec<Edge>), CliError> {
 impl EdgesArgs {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let service = match &self.service {
-            Some(service) => Some(service_in_namespace(service, client).await?),
+            Some(service) => Some(service.resolve(client).await?),
             None => None,
         };
         let has = |edge: &Edge| {
@@ -81,14 +79,23 @@ impl EdgesArgs {
             };
             is_end && !(self.denied && edge.last_allowed)
         };
-        let (answer, edges) = read(client).await?;
+        // A qualified service may be outside the named namespace, which the server would filter out.
+        let (answer, edges) = read(&if service.is_some() { client.unscoped() } else { client.clone() }).await?;
         if output.format() == Format::Json {
             let rows = answer.as_array().into_iter().flatten().zip(&edges);
             return output.json(&rows.filter(|(_, edge)| has(edge)).map(|(row, _)| row.clone()).collect::<Value>());
         }
+        let spelling = Spelling::for_user(client).await;
         let rows = edges.into_iter().filter(|edge| has(edge)).map(|edge| {
             let (allowed, denied) = (edge.allowed.to_string(), edge.denied.to_string());
-            [edge.source, edge.destination, allowed, denied, edge.last_seen, edge.last_decider]
+            [
+                spelling.format(&edge.source),
+                spelling.format(&edge.destination),
+                allowed,
+                denied,
+                edge.last_seen,
+                edge.last_decider,
+            ]
         });
         output.table(["Source", "Destination", "Allowed", "Denied", "Last seen", "Decided by"], rows)
     }
@@ -103,7 +110,8 @@ impl SuggestArgs {
         if self.write {
             for edge in &needed {
                 // Else the server would take them to be of the namespace that was named, or of the token's.
-                let [source, destination] = [&edge.source, &edge.destination].map(|end| segment(&with_namespace(end)));
+                let [source, destination] =
+                    [&edge.source, &edge.destination].map(|end| segment(&Spelling::Qualified.format(end)));
                 let route = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
                 client.write(&route, &json!({ "Action": "allow", "Description": "suggested by traffic" })).await?;
             }
@@ -121,14 +129,15 @@ impl SuggestArgs {
         if needed.is_empty() {
             return output.line("Every client that was seen has an intention, or is denied by default.");
         }
+        // A suggested command does not repeat --namespace, so it must not depend on that flag.
+        let spelling =
+            if client.listed_namespace().is_some() { Spelling::Qualified } else { Spelling::for_user(client).await };
         for edge in &needed {
-            let shown = |end: &String| {
-                visible(&if client.listed_namespace().is_some() { with_namespace(end) } else { end.clone() })
-            };
-            let (source, destination) = (shown(&edge.source), shown(&edge.destination));
-            output.line(&match self.write {
-                true => format!("The intention {source} => {destination} is created."),
-                false => format!("carrack intention create --allow {source} {destination}"),
+            let [source, destination] = [&edge.source, &edge.destination].map(|end| visible(&spelling.format(end)));
+            output.line(&if self.write {
+                format!("The intention {source} => {destination} is created.")
+            } else {
+                format!("carrack intention create --allow {source} {destination}")
             })?;
         }
         Ok(())

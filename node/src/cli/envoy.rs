@@ -8,7 +8,12 @@ use carrack_roles::proxy::Upstream;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-use super::{error::CliError, leaf::service_name, mesh::PlaceArgs, output::Output};
+use super::{
+    error::CliError,
+    mesh::PlaceArgs,
+    output::Output,
+    scope::{NamespaceSelection, ServiceArg},
+};
 
 const AGENT: &str = "carrack_agent";
 const PROGRAM: &str = "local_program";
@@ -42,8 +47,8 @@ const TO_HELP: &str = "The program behind it, which is reached in plain text [de
 #[command(mut_arg("listen", |argument| argument.help(LISTEN_HELP)), mut_arg("to", |argument| argument.help(TO_HELP)))]
 pub struct BootstrapArgs {
     /// Name of the service
-    #[arg(value_name = "SERVICE", value_parser = service_name)]
-    pub service: Name,
+    #[arg(value_name = "SERVICE")]
+    pub service: ServiceArg,
     /// Where the service is, and what it reaches.
     #[command(flatten)]
     pub place: PlaceArgs,
@@ -56,9 +61,16 @@ pub struct BootstrapArgs {
 }
 
 impl EnvoyCommand {
-    pub(super) fn run(&self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
+    pub(super) fn run(
+        &self,
+        selection: &NamespaceSelection,
+        environment: &BTreeMap<String, String>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
         let Self::Bootstrap(arguments) = self;
-        output.json(&arguments.configuration(environment)?)
+        let configuration = arguments.configuration(selection, environment)?;
+        arguments.place.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
+        output.json(&configuration)
     }
 }
 
@@ -139,21 +151,26 @@ fn tcp_proxy(name: &str, cluster: &str) -> Value {
 }
 
 impl BootstrapArgs {
-    fn configuration(&self, environment: &BTreeMap<String, String>) -> Result<Value, CliError> {
-        let (service, place) = (&self.service, &self.place);
+    fn configuration(
+        &self,
+        selection: &NamespaceSelection,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<Value, CliError> {
+        let (service, place) = (&self.service.resolve_in(selection)?, &self.place);
+        let upstreams = place.resolve_upstreams(selection)?;
         let mut listeners = Vec::new();
         let mut clusters = vec![agent(&place.socket(environment)?.display().to_string())];
         if place.upstreams.is_empty() || place.listen.is_some() || place.to.is_some() {
-            listeners.push(self.inbound(place.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into())));
+            listeners.push(self.inbound(service, place.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into())));
             let to = place.to.as_deref().unwrap_or("127.0.0.1:8080");
             clusters.push(cluster(PROGRAM, to));
             if self.protocol == Protocol::Http {
                 clusters.push(by_http_2(cluster(GRPC_PROGRAM, to), json!({})));
             }
         }
-        for upstream in &place.upstreams {
+        for upstream in &upstreams {
             let Upstream { service: other, listen, remote } = upstream;
-            let name = name_of(upstream, &place.upstreams);
+            let name = name_of(upstream, &upstreams);
             let filters = json!([{ "filters": [tcp_proxy(&name, &name)] }]);
             listeners.push(json!({ "name": name, "address": socket_address(*listen), "filter_chains": filters }));
             let mut cluster = cluster(&name, remote);
@@ -169,8 +186,8 @@ impl BootstrapArgs {
         }))
     }
 
-    fn inbound(&self, listen: SocketAddr) -> Value {
-        let mut context = tls(&self.service, None);
+    fn inbound(&self, service: &Name, listen: SocketAddr) -> Value {
+        let mut context = tls(service, None);
         if self.protocol == Protocol::Http {
             // A gRPC client that speaks TLS itself insists on it.
             context["alpn_protocols"] = json!(["h2", "http/1.1"]);
@@ -261,7 +278,7 @@ mod tests {
 
     fn printed(arguments: &[&str]) -> Value {
         let line = Line::parse_from([&["bootstrap", "web", "--socket", "/run/a.sock"], arguments].concat());
-        line.arguments.configuration(&BTreeMap::new()).unwrap()
+        line.arguments.configuration(&NamespaceSelection::Unnamed, &BTreeMap::new()).unwrap()
     }
 
     fn names(configuration: &Value, of: &str) -> Vec<String> {

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,6 +14,7 @@ use super::{
     error::CliError,
     files,
     output::{Format, Output, or_dash, visible},
+    scope::Spelling,
 };
 
 const ROUTE: &str = "/v1/connect/intentions";
@@ -154,7 +154,7 @@ impl IntentionCommand {
                 let answer = client.list(ROUTE).await?;
                 match output.format() {
                     Format::Json => output.json(&answer),
-                    Format::Table => print(client.typed(ROUTE, &answer)?, output),
+                    Format::Table => print(client.typed(ROUTE, &answer)?, client, output).await,
                 }
             }
             Self::Delete(pair) => pair.delete(client, output).await,
@@ -209,13 +209,13 @@ impl PairArgs {
     async fn absent(&self, client: &Client) -> CliError {
         let explained = client.read(EXPLAIN_ROUTE, &self.query()).await.ok();
         let similar = explained.as_ref().and_then(|explained| explained["SimilarSource"].as_str());
-        let next = similar.map_or_else(
-            || "`carrack intention list` shows those that there are".into(),
-            |similar| {
-                let similar = visible(similar);
+        let next = match similar {
+            Some(similar) => {
+                let similar = visible(&Spelling::for_user(client).await.format(similar));
                 format!("there are intentions for the source {similar}: sources are told apart by letter case")
-            },
-        );
+            }
+            None => "`carrack intention list` shows those that there are".into(),
+        };
         CliError::Absent { what: format!("there is no intention {}", visible(&self.shown())), next }
     }
 }
@@ -231,7 +231,7 @@ impl CreateArgs {
         let answer = client.read(&route, &self.pair.query()).await?;
         match output.format() {
             Format::Json => output.json(&answer),
-            Format::Table => print(vec![client.typed(&route, &answer)?], output),
+            Format::Table => print(vec![client.typed(&route, &answer)?], client, output).await,
         }
     }
 
@@ -276,14 +276,14 @@ impl ExplainArgs {
             (Some(_), true) => output.line("\nNo other intention is about both.")?,
             (Some(_), false) => {
                 output.line("\nIt beats:")?;
-                print(explained.beaten, output)?;
+                print(explained.beaten, client, output).await?;
             }
         }
         output.line(&format!("Without an intention: {}, {from}.", visible(&explained.default)))?;
         let Some(similar) = explained.similar_source else { return Ok(()) };
         output.line(&format!(
             "There are intentions for the source {}: sources are told apart by letter case.",
-            visible(&similar)
+            visible(&Spelling::for_user(client).await.format(&similar))
         ))
     }
 }
@@ -300,16 +300,12 @@ async fn list_matching(
     let found = answer.get_mut(service).map(Value::take).unwrap_or_else(|| json!([]));
     match output.format() {
         Format::Json => output.json(&found),
-        Format::Table => print(client.typed(&route, &found)?, output),
+        Format::Table => print(client.typed(&route, &found)?, client, output).await,
     }
 }
 
-/// As commands take a service of another namespace than `default`.
-fn in_namespace(namespace: &str, name: &str) -> String {
-    if matches!(namespace, "" | DEFAULT_NAMESPACE) { name.to_owned() } else { format!("{namespace}/{name}") }
-}
-
-fn print(intentions: Vec<Intention>, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn print(intentions: Vec<Intention>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let spelling = Spelling::for_user(client).await;
     let rows = intentions.into_iter().map(|row| {
         let says = match row.permissions.len() {
             0 => row.action,
@@ -317,8 +313,8 @@ fn print(intentions: Vec<Intention>, output: &mut Output<'_>) -> Result<(), CliE
             count => format!("{count} permissions"),
         };
         let precedence = row.precedence.to_string();
-        let source = in_namespace(&row.source_namespace, &row.source_name);
-        let destination = in_namespace(&row.destination_namespace, &row.destination_name);
+        let source = spelling.format_in(&row.source_namespace, &row.source_name);
+        let destination = spelling.format_in(&row.destination_namespace, &row.destination_name);
         [source, destination, says, precedence, or_dash(Some(row.description))]
     });
     output.table(["Source", "Destination", "Says", "Precedence", "Description"], rows)

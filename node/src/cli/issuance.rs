@@ -20,6 +20,7 @@ use super::{
     client::Client,
     error::CliError,
     output::{Format, Output, visible},
+    scope::is_identity_listed,
 };
 
 const ROUTE: &str = "/v1/carrack/issuance";
@@ -53,6 +54,13 @@ impl IssuanceCommand {
     /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let Self::Export(arguments) = self;
+        if let Some(namespace) = client.listed_namespace() {
+            output.note(&format!(
+                "only records of the namespace `{namespace}` are printed; pass --namespace '*' for the complete log"
+            ));
+        }
+        // The hash chain covers every namespace, so all records are fetched and verified, and then filtered.
+        let client = &client.unscoped();
         Export { arguments, client, last: None, after: arguments.after }.run(output).await
     }
 }
@@ -89,7 +97,7 @@ pub(super) async fn find(
 struct Export<'a> {
     arguments: &'a ExportArgs,
     client: &'a Client,
-    /// The sequence and hash of the record before, if it was printed.
+    /// The sequence and hash of the record before, if it was read.
     last: Option<(u64, Digest)>,
     after: u64,
 }
@@ -127,6 +135,9 @@ impl Export<'_> {
         self.last = Some((record.sequence, hash));
         // A server that answers the same record for ever must not make this loop for ever.
         self.after = self.after.max(record.sequence);
+        if !is_identity_listed(&record.identity, self.client) {
+            return Ok(());
+        }
         match output.format() {
             Format::Json => output.json_line(answer),
             Format::Table => output.line(&visible(&format!(

@@ -1,6 +1,5 @@
 //! `carrack jwt`: identities for readers that take no certificates, such as clouds.
 
-use carrack_authority::spiffe::Name;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
@@ -9,8 +8,8 @@ use super::{
     api::segment,
     client::Client,
     error::CliError,
-    leaf::service_name,
     output::{Format, Output, or_dash},
+    scope::ServiceArg,
 };
 
 const ROUTE: &str = "/v1/carrack/jwt-svid";
@@ -35,8 +34,8 @@ pub enum JwtCommand {
 #[derive(Clone, Debug, Args)]
 pub struct GetArgs {
     /// Name of the service
-    #[arg(value_name = "SERVICE", value_parser = service_name)]
-    pub service: Name,
+    #[arg(value_name = "SERVICE")]
+    pub service: ServiceArg,
     /// Who will read it, such as sts.amazonaws.com; may be given several times
     #[arg(long, value_name = "NAME", required = true)]
     pub audience: Vec<String>,

@@ -2,7 +2,6 @@
 
 use std::{
     fs::File,
-    io::Write as _,
     path::{Path, PathBuf},
 };
 
@@ -34,7 +33,7 @@ use super::{
     output::{Format, Output, for_shell, visible},
     renewal::{self, RenewalArgs},
     requested::{left_out, request_in},
-    scope::service_in_namespace,
+    scope::ServiceArg,
     token::duration_text,
 };
 
@@ -60,8 +59,8 @@ pub enum LeafCommand {
 #[derive(Clone, Debug, Args)]
 pub struct LeafGetArgs {
     /// Name of the service
-    #[arg(value_name = "SERVICE", value_parser = service_name)]
-    pub service: Name,
+    #[arg(value_name = "SERVICE")]
+    pub service: ServiceArg,
     /// Directory to write to
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub out: PathBuf,
@@ -101,10 +100,6 @@ pub struct RequestArgs {
     pub ttl: Option<String>,
 }
 
-pub(super) fn service_name(text: &str) -> Result<Name, carrack_authority::spiffe::SpiffeError> {
-    Name::parse_service("service", text)
-}
-
 impl LeafCommand {
     /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -141,7 +136,8 @@ impl LeafGetArgs {
         let csr = Csr::new(&key, identity)?;
         let slot = self.request.slot.clone().or_else(|| slot_of(&self.out));
         let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
-        let answer = request.sign(&csr.pem, client).await?;
+        // The identity is already resolved, and a qualified name may be outside the named namespace.
+        let answer = request.sign(&csr.pem, &client.unscoped()).await?;
         let signed: Signed = client.typed(SIGN, &answer)?;
         let served = csr.check(&signed, identity)?;
         Ok((key, signed, served))
@@ -158,7 +154,7 @@ impl LeafGetArgs {
         };
         let trust_domain: TrustDomain = roots.trust_domain.parse().map_err(unusable)?;
         let datacenter = Name::parse("datacenter", &datacenter).map_err(unusable)?;
-        Ok(SpiffeId::service(trust_domain, datacenter, service_in_namespace(&self.service, client).await?))
+        Ok(SpiffeId::service(trust_domain, datacenter, self.service.resolve(client).await?))
     }
 
     /// Writes the roots and the chain first, then the key and the leaf: who reads in between finds the old pair whole or a new key
@@ -169,8 +165,8 @@ impl LeafGetArgs {
         let files: [(String, &[u8]); 4] = [
             (ROOTS_FILE.into(), signed.roots_pem.as_bytes()),
             (CHAIN_FILE.into(), signed.chain_pem.as_bytes()),
-            (key_file(&self.service), key.as_bytes()),
-            (leaf_file(&self.service), served.as_bytes()),
+            (key_file(self.service.unresolved()), key.as_bytes()),
+            (leaf_file(self.service.unresolved()), served.as_bytes()),
         ];
         files::write_all(&self.out, &files)
     }
@@ -225,8 +221,8 @@ impl SignArgs {
         output.text(&served(&what(), &signed)?)?;
         if !left_out.is_empty() {
             // The output is the certificate, and goes into a file.
-            let text = format!("note: the leaf does not have what the CSR asks for beside: {}", left_out.join(", "));
-            drop(writeln!(std::io::stderr(), "{text}"));
+            let text = format!("the leaf does not have what the CSR asks for beside: {}", left_out.join(", "));
+            output.note(&text);
         }
         Ok(())
     }

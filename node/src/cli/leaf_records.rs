@@ -1,10 +1,6 @@
 //! `carrack leaf list|revoke|revoked`: the leaves that a datacenter has issued, and those that are refused everywhere.
 
-use carrack_authority::{
-    acl::AccessorId,
-    issuance::Grant,
-    spiffe::{Name, SpiffeId},
-};
+use carrack_authority::{acl::AccessorId, issuance::Grant, spiffe::SpiffeId};
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
 use serde_json::json;
@@ -15,9 +11,8 @@ use super::{
     client::Client,
     error::CliError,
     issuance,
-    leaf::service_name,
     output::{Format, Output, or_dash, visible},
-    scope::service_in_namespace,
+    scope::{ServiceArg, is_identity_listed, outside_namespace},
 };
 
 const LEAVES: &str = "/v1/carrack/leaves";
@@ -30,8 +25,8 @@ const REVOKED_AT_ONCE_MAX: usize = 10_000;
 #[derive(Clone, Debug, Args)]
 pub struct LeafListArgs {
     /// Of this service
-    #[arg(long, value_name = "NAME", value_parser = service_name)]
-    pub service: Option<Name>,
+    #[arg(long, value_name = "NAME")]
+    pub service: Option<ServiceArg>,
     /// By the right of this token, by its public id
     #[arg(long, value_name = "ID")]
     pub token: Option<String>,
@@ -102,7 +97,7 @@ struct Revoked {
 /// Prints the unexpired leaves, the newest first.
 pub(super) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let service = match &wanted.service {
-        Some(service) => Some(service_in_namespace(service, client).await?.to_string()),
+        Some(service) => Some(service.resolve(client).await?.to_string()),
         None => None,
     };
     let namespace = client.listed_namespace().filter(|_| service.is_none()).map(|namespace| namespace.to_string());
@@ -116,7 +111,8 @@ pub(super) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     ];
     let query: Vec<(&str, String)> =
         query.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
-    let answer = client.read(LEAVES, &query).await?;
+    // The query selects the service or the namespace. A qualified service may be outside the named namespace.
+    let answer = client.unscoped().read(LEAVES, &query).await?;
     if output.format() == Format::Json {
         return output.json(&answer["Leaves"]);
     }
@@ -150,15 +146,24 @@ pub(super) async fn revoke(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
+    // Revocations and the issuance log belong to no namespace, so the namespace is checked here and not sent.
+    let client = &client.unscoped();
     match (arguments.serial.as_ref().or(arguments.serial_number.as_ref()), &arguments.spiffe_id, &arguments.accessor) {
         (Some(serial), ..) => revoke_one(serial, arguments, client, output).await,
         (None, Some(id), _) => {
             let id = id.to_string();
+            if !is_identity_listed(&id, client) {
+                return Err(outside_namespace(&id, client));
+            }
             revoke_all(|record| record.identity == id, arguments, client, output).await
         }
         (None, None, accessor) => {
             let grant = Grant::Token(AccessorId(accessor.unwrap_or_default())).to_string();
-            revoke_all(|record| record.grant == grant, arguments, client, output).await
+            let fits = |record: &IssuanceRecord| record.grant == grant && is_identity_listed(&record.identity, client);
+            if let Some(namespace) = client.listed_namespace() {
+                output.note(&format!("only certificates in the namespace `{namespace}` are revoked"));
+            }
+            revoke_all(fits, arguments, client, output).await
         }
     }
 }
@@ -170,14 +175,27 @@ async fn revoke_one(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let until = match &arguments.until {
-        Some(until) => Some(until.clone()),
-        None => {
-            let answer = client.read(LEAVES, &[("serial", serial.to_owned())]).await?;
-            let found: Leaves = client.typed(LEAVES, &answer)?;
-            found.leaves.into_iter().next().map(|leaf| leaf.not_after)
-        }
+    let leaf = if arguments.until.is_none() || client.listed_namespace().is_some() {
+        let answer = client.read(LEAVES, &[("serial", serial.to_owned())]).await?;
+        client.typed::<Leaves>(LEAVES, &answer)?.leaves.into_iter().next()
+    } else {
+        None
     };
+    match (&leaf, client.selection().non_default()) {
+        (Some(leaf), _) if !is_identity_listed(&leaf.identity, client) => {
+            return Err(outside_namespace(&format!("the certificate of {}", visible(&leaf.identity)), client));
+        }
+        (None, Some(namespace)) => {
+            return Err(CliError::usage(
+                format!(
+                    "cannot verify that the certificate is in the namespace `{namespace}`: this datacenter has no record of it"
+                ),
+                "run the command in the datacenter that issued it, or pass --namespace '*' to skip the check",
+            ));
+        }
+        (Some(_), _) | (None, None) => {}
+    }
+    let until = arguments.until.clone().or_else(|| leaf.map(|leaf| leaf.not_after));
     write_revocation(serial, until.as_deref(), &arguments.reason, client).await?;
     if output.format() == Format::Json {
         return output.json(&json!({ "Revoked": serial }));
@@ -208,8 +226,9 @@ async fn revoke_all(
 ) -> Result<(), CliError> {
     let found = issuance::find(fits, REVOKED_AT_ONCE_MAX, client).await?;
     if found.is_empty() {
+        let within = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
         return Err(CliError::usage(
-            "no unexpired leaf of that identity or token is in this datacenter's issuance log",
+            format!("no unexpired leaf of that identity or token is in this datacenter's issuance log{within}"),
             "`carrack leaf list` shows what there is; ask the datacenter that issued it",
         ));
     }

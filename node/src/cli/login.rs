@@ -43,7 +43,7 @@ impl LoginArgs {
         let secret = answer["SecretID"].as_str().unwrap_or_default();
         if let Err(error) = sink.write(secret) {
             // Nobody has it. If that fails too, it ends by itself.
-            drop(client.with_token(secret.to_owned()).post("/v1/acl/logout", &json!({})).await);
+            drop(client.with_token(secret.to_owned()).unscoped().post("/v1/acl/logout", &json!({})).await);
             return Err(error);
         }
         let until = answer["ExpirationTime"].as_str().unwrap_or_default();

@@ -1,12 +1,17 @@
 //! What `carrack proxy` and `carrack envoy bootstrap` have in common: where a service is, whom it reaches, and the agent's socket.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
 
+use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
 use carrack_host::config::agent::path_of_socket;
 use carrack_roles::proxy::{Upstream, has_port};
 use clap::Args;
 
-use super::error::CliError;
+use super::{
+    error::CliError,
+    output::Output,
+    scope::{NamespaceSelection, ServiceArg},
+};
 
 /// Where SPIFFE's clients look for the socket, too.
 pub(super) const SOCKET_VARIABLE: &str = "SPIFFE_ENDPOINT_SOCKET";
@@ -23,10 +28,27 @@ pub struct PlaceArgs {
     pub to: Option<String>,
     /// Another service: programs of this host reach it at LISTEN, and its proxy answers at REMOTE; may be given several times
     #[arg(long = "upstream", value_name = "SERVICE=LISTEN@REMOTE")]
-    pub upstreams: Vec<Upstream>,
+    pub upstreams: Vec<UpstreamArg>,
     /// The agent's socket (listen.socket); default: SPIFFE_ENDPOINT_SOCKET, else /run/carrack/agent.sock
     #[arg(long, value_name = "PATH")]
     pub socket: Option<String>,
+}
+
+/// An upstream as the user typed it, before its service is resolved to a namespace.
+#[derive(Clone, Debug)]
+pub struct UpstreamArg {
+    service: ServiceArg,
+    upstream: Upstream,
+}
+
+impl FromStr for UpstreamArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let upstream = text.parse()?;
+        let service = text.split_once('=').map_or(text, |(service, _)| service);
+        Ok(Self { service: service.parse::<ServiceArg>().map_err(|error| error.to_string())?, upstream })
+    }
 }
 
 fn host_with_port(text: &str) -> Result<String, &'static str> {
@@ -34,6 +56,33 @@ fn host_with_port(text: &str) -> Result<String, &'static str> {
 }
 
 impl PlaceArgs {
+    /// The upstreams with canonical service names.
+    pub(super) fn resolve_upstreams(&self, selection: &NamespaceSelection) -> Result<Vec<Upstream>, CliError> {
+        let resolve = |typed: &UpstreamArg| {
+            Ok(Upstream { service: typed.service.resolve_in(selection)?, ..typed.upstream.clone() })
+        };
+        self.upstreams.iter().map(resolve).collect()
+    }
+
+    /// Prints a hint for each bare upstream name that means a service of `default` although `service` is in another namespace.
+    pub(super) fn hint_at_bare_upstreams(
+        &self,
+        service: &Name,
+        selection: &NamespaceSelection,
+        output: &mut Output<'_>,
+    ) {
+        let namespace = service.namespace();
+        if *selection != NamespaceSelection::Unnamed || namespace == DEFAULT_NAMESPACE {
+            return;
+        }
+        for name in self.upstreams.iter().map(|typed| &typed.service).filter(|name| name.namespace().is_none()) {
+            output.note(&format!(
+                "the upstream `{name}` means default/{name}, although {service} is in `{namespace}`; write {namespace}/{name} for the \
+                 service in that namespace, or default/{name} to silence this note"
+            ));
+        }
+    }
+
     /// The socket's file. SPIFFE writes it as an address: `unix:///run/carrack/agent.sock`.
     pub(super) fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
         let given = self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());

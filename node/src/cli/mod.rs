@@ -32,6 +32,7 @@ pub mod login;
 pub mod members;
 pub mod mesh;
 pub mod namespace;
+mod namespace_class;
 pub mod output;
 pub mod probe;
 pub mod proxy;
@@ -43,7 +44,7 @@ mod rotation_plan;
 pub(crate) mod rotation_status;
 pub(crate) mod rotation_watch;
 mod run;
-mod scope;
+pub mod scope;
 mod sealed_root;
 pub mod server;
 mod service;
@@ -68,6 +69,7 @@ pub(crate) use ca_config::is_key_of_configuration;
 use client::Client;
 use connection::ConnectionArgs;
 use error::CliError;
+use namespace_class::NamespaceClass;
 use output::{Format, Output};
 use unrepeated::without_secrets;
 
@@ -200,7 +202,8 @@ pub fn run(
             return ExitCode::from(if is_help { 0 } else { 2 });
         }
     };
-    match execute(&cli, environment, &mut Output::new(cli.format, output)) {
+    let outcome = execute(&cli, environment, &mut Output::new(cli.format, output).with_notes(errors));
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         // They stand on the output.
@@ -214,19 +217,25 @@ pub fn run(
 }
 
 fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
+    let class = NamespaceClass::of(&cli.command);
+    class.check(&cli.connection, environment, output)?;
+    let connect = || {
+        let client = Client::new(cli.connection.resolve(environment)?)?;
+        Ok(if class == NamespaceClass::Scoped { client } else { client.unscoped() })
+    };
     match &cli.command {
         Command::Dev(arguments) => run::dev(arguments, output.writer()),
         Command::Server(arguments) => run::server(arguments, output.writer()),
         Command::Agent(arguments) if arguments.command.is_none() => {
-            let token = arguments.log_in(|| Client::new(cli.connection.resolve(environment)?))?;
+            let token = arguments.log_in(connect)?;
             run::agent(arguments, token.as_ref(), output.writer())
         }
         Command::Config(command) => command.run(output),
-        Command::Proxy(arguments) => run::proxy(&arguments.options(environment)?, output.writer()),
-        Command::Envoy(command) => command.run(environment, output),
+        Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
+        Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, output),
         Command::Ca(command) if command.is_local() => command.run_local(output),
         command => {
-            let client = Client::new(cli.connection.resolve(environment)?)?;
+            let client = connect()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|source| CliError::Setup { what: "the runtime", source: source.into() })?;
             runtime.block_on(ask(command, &client, output))?;

@@ -22,12 +22,29 @@ pub enum Format {
 pub struct Output<'a> {
     format: Format,
     writer: &'a mut (dyn Write + Send),
+    notes: Option<&'a mut (dyn Write + Send)>,
 }
 
 impl<'a> Output<'a> {
     /// An output in a form to a writer.
     pub fn new(format: Format, writer: &'a mut (dyn Write + Send)) -> Self {
-        Self { format, writer }
+        Self { format, writer, notes: None }
+    }
+
+    /// Sends notes to this writer instead of the process's standard error.
+    #[must_use]
+    pub fn with_notes(self, notes: &'a mut (dyn Write + Send)) -> Self {
+        Self { notes: Some(notes), ..self }
+    }
+
+    /// Prints a one-line note on standard error, where it does not mix with output that scripts parse.
+    pub fn note(&mut self, text: &str) {
+        let line = format!("note: {}\n", visible(text));
+        // A closed standard error must not fail the command, and there is nowhere else to report it.
+        let _ = match &mut self.notes {
+            Some(notes) => notes.write_all(line.as_bytes()),
+            None => io::stderr().write_all(line.as_bytes()),
+        };
     }
 
     /// The form that was asked for.

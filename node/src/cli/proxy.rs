@@ -6,14 +6,20 @@ use carrack_authority::spiffe::Name;
 use carrack_roles::proxy::ProxyOptions;
 use clap::Args;
 
-use super::{error::CliError, leaf::service_name, mesh::PlaceArgs};
+use super::{
+    error::CliError,
+    mesh::PlaceArgs,
+    output::Output,
+    run,
+    scope::{NamespaceSelection, ServiceArg, Spelling},
+};
 
 /// What the proxy does.
 #[derive(Clone, Debug, Args)]
 pub struct ProxyArgs {
     /// Name of the service; default: the only one that the binding rules make of this program
-    #[arg(long, value_name = "SERVICE", value_parser = service_name)]
-    pub service: Option<Name>,
+    #[arg(long, value_name = "SERVICE")]
+    pub service: Option<ServiceArg>,
     /// Where the service is, and what it reaches.
     #[command(flatten)]
     pub place: PlaceArgs,
@@ -23,7 +29,30 @@ pub struct ProxyArgs {
 }
 
 impl ProxyArgs {
-    pub(super) fn options(&self, environment: &BTreeMap<String, String>) -> Result<ProxyOptions, CliError> {
+    pub(super) fn run(
+        &self,
+        selection: &NamespaceSelection,
+        environment: &BTreeMap<String, String>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
+        let options = self.options(selection, environment)?;
+        if let Some(service) = &options.service {
+            self.place.hint_at_bare_upstreams(service, selection, output);
+        }
+        run::proxy(&options, selection.non_default(), &mut |service| {
+            // Without --service, the namespace is known only after the agent has sent the certificate.
+            if options.service.is_none() {
+                self.place.hint_at_bare_upstreams(service, selection, output);
+            }
+            announce_proxy(&options, service, Spelling::for_selection(selection), output.writer())
+        })
+    }
+
+    fn options(
+        &self,
+        selection: &NamespaceSelection,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<ProxyOptions, CliError> {
         let inbound = match (self.place.listen, &self.place.to) {
             (Some(listen), Some(to)) => Some((listen, to.clone())),
             (None, None) if !self.place.upstreams.is_empty() => None,
@@ -35,9 +64,9 @@ impl ProxyArgs {
             }
         };
         Ok(ProxyOptions {
-            service: self.service.clone(),
+            service: self.service.as_ref().map(|service| service.resolve_in(selection)).transpose()?,
             inbound,
-            upstreams: self.place.upstreams.clone(),
+            upstreams: self.place.resolve_upstreams(selection)?,
             socket: self.place.socket(environment)?,
             metrics: self.listen_metrics,
         })
@@ -45,17 +74,24 @@ impl ProxyArgs {
 }
 
 /// Says who the proxy is, once it has its leaf.
-pub(super) fn announce_proxy(
+fn announce_proxy(
     options: &ProxyOptions,
     service: &Name,
+    spelling: Spelling,
     output: &mut (dyn Write + Send),
 ) -> std::io::Result<()> {
-    writeln!(output, "proxy of {service}")?;
+    writeln!(output, "proxy of {}", spelling.format(service.as_str()))?;
     if let Some((listen, to)) = &options.inbound {
         writeln!(output, "{listen} => {to}")?;
     }
     for upstream in &options.upstreams {
-        writeln!(output, "{} => {} at {}", upstream.listen, upstream.service, upstream.remote)?;
+        writeln!(
+            output,
+            "{} => {} at {}",
+            upstream.listen,
+            spelling.format(upstream.service.as_str()),
+            upstream.remote
+        )?;
     }
     output.flush()
 }

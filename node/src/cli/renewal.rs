@@ -76,7 +76,7 @@ pub(super) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     let wanted = &arguments.renewal;
     let command = wanted.exec.clone().map(Telling::Run);
     let settings = FilesSettings {
-        service: arguments.service.clone(),
+        service: arguments.service.unresolved().clone(),
         directory: arguments.out.clone(),
         access: Access { owner: wanted.owner.clone(), mode: wanted.mode.unwrap_or_default() },
         telling: command.or_else(|| wanted.signal.clone().map(Telling::Signal)),

@@ -11,6 +11,7 @@ use super::{
     error::CliError,
     output::{Format, Output, for_shell, visible},
     rotation_watch::{ProbeArguments, Watch},
+    scope::Spelling,
 };
 
 const STATUS: &str = "/v1/carrack/ca";
@@ -150,6 +151,8 @@ struct Unattended {
     #[serde(default)]
     slot: String,
     not_after: String,
+    #[serde(skip)]
+    spelling: Spelling,
 }
 
 impl Unattended {
@@ -161,6 +164,7 @@ impl Unattended {
         };
         match self.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
             Some((host, directory)) => {
+                let service = self.spelling.format(service.as_str());
                 let command = format!("carrack leaf get {service} --out {}", for_shell(directory));
                 format!("`{}` on {}", visible(&command), visible(host))
             }
@@ -242,9 +246,19 @@ fn unattended_lines(root: &Root) -> Vec<String> {
     root.unattended.iter().map(line).chain(more).collect()
 }
 
+/// Parses a status, and sets the spelling of the service names in the commands that it suggests.
+async fn parse(answer: &Value, client: &Client) -> Result<CaStatus, CliError> {
+    let mut status: CaStatus = client.typed(STATUS, answer)?;
+    if status.roots.iter().any(|root| !root.unattended.is_empty()) {
+        let spelling = Spelling::for_user(client).await;
+        status.roots.iter_mut().flat_map(|root| &mut root.unattended).for_each(|leaf| leaf.spelling = spelling);
+    }
+    Ok(status)
+}
+
 pub(super) async fn fetch(client: &Client) -> Result<(CaStatus, Value), CliError> {
     let answer = client.read(STATUS, &[]).await?;
-    Ok((client.typed(STATUS, &answer)?, answer))
+    Ok((parse(&answer, client).await?, answer))
 }
 
 /// The status of the datacenter where roots are rotated, whichever one is asked.
@@ -254,7 +268,7 @@ pub(crate) async fn fetch_of_primary(client: &Client) -> Result<(CaStatus, Value
         return Ok((status, answer));
     }
     let answer = client.read(STATUS, &[("dc", status.primary.clone())]).await?;
-    Ok((client.typed(STATUS, &answer)?, answer))
+    Ok((parse(&answer, client).await?, answer))
 }
 
 /// The same, while the former root drains: with the leaves of other datacenters that nobody renews.
@@ -264,7 +278,7 @@ pub(super) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value),
         for name in status.left_elsewhere() {
             // One that does not answer has told how many leaves it has; whose they are is known when it does.
             if let Ok(other) = client.read(STATUS, &[("dc", name)]).await {
-                status.add_unattended(client.typed(STATUS, &other)?);
+                status.add_unattended(parse(&other, client).await?);
             }
         }
     }

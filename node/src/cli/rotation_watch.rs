@@ -40,6 +40,10 @@ pub struct ProbeArguments {
 }
 
 impl ProbeArguments {
+    pub(super) fn is_empty(&self) -> bool {
+        self.probe.iter().all(|text| text.trim().is_empty())
+    }
+
     fn start(&self, client: &Client) -> Result<Option<Prober>, CliError> {
         let targets = Target::parse_all(self.probe.iter().map(String::as_str))?;
         if targets.is_empty() {

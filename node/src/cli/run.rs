@@ -6,6 +6,7 @@ use std::{
 };
 
 use carrack_assembly::{Agent, AgentPorts, Server, Start};
+use carrack_authority::spiffe::Name;
 use carrack_host::{
     config::{LogFormat, LogSettings, Source, log_level},
     open_files::OpenFiles,
@@ -22,7 +23,6 @@ use super::{
     agent::AgentArgs,
     dev::{self, DevOptions, Progress},
     error::CliError,
-    proxy::announce_proxy,
     server::{DevArgs, ServerArgs},
     signals::{Ends, HangUps, Reloaded},
 };
@@ -109,15 +109,20 @@ pub(super) fn agent(
 }
 
 /// Runs the proxy of a service until it is asked to stop.
-pub(super) fn proxy(options: &ProxyOptions, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+pub(super) fn proxy(
+    options: &ProxyOptions,
+    namespace: Option<&Name>,
+    on_ready: &mut (dyn FnMut(&Name) -> std::io::Result<()> + Send),
+) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     harden_process();
     OpenFiles::raise();
     runtime()?.block_on(async {
         let mut ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
         let mut written = Ok(());
-        let announce = |service: &_| written = announce_proxy(options, service, output);
-        let running = proxy::run(options.clone(), ProxyPorts::of_machine(), Box::new(announce));
+        let announce = |service: &_| written = on_ready(service);
+        let running =
+            proxy::run_in_namespace(options.clone(), namespace.cloned(), ProxyPorts::of_machine(), Box::new(announce));
         tokio::select! {
             ended = running => ended.map_err(CliError::Proxy)?,
             () = ends.come() => {}

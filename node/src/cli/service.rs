@@ -1,6 +1,5 @@
 //! `carrack service names`: the host names that clients check.
 
-use carrack_authority::spiffe::Name;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -8,9 +7,8 @@ use serde_json::{Value, json};
 use super::{
     client::Client,
     error::CliError,
-    leaf::service_name,
     output::{Format, Output, or_dash, visible},
-    scope::{is_listed, service_in_namespace},
+    scope::{ServiceArg, Spelling, is_listed},
 };
 
 const ROUTE: &str = "/v1/carrack/service-names";
@@ -26,8 +24,8 @@ pub enum ServiceCommand {
 #[derive(Clone, Debug, Args)]
 pub struct NamesArgs {
     /// Name of the service; without it, all services with DNS names are shown
-    #[arg(value_name = "SERVICE", value_parser = service_name)]
-    pub service: Option<Name>,
+    #[arg(value_name = "SERVICE")]
+    pub service: Option<ServiceArg>,
     /// Give the service this DNS name, which no other service has; may be given several times
     #[arg(long = "dns", value_name = "NAME", requires = "service")]
     pub add: Vec<String>,
@@ -61,9 +59,11 @@ impl ServiceCommand {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let Self::Names(NamesArgs { service, add, remove, take_over }) = self;
         let service = match service {
-            Some(service) => Some(service_in_namespace(service, client).await?),
+            Some(service) => Some(service.resolve(client).await?),
             None => None,
         };
+        // A qualified service may be outside the named namespace, which the server would filter out.
+        let client = &if service.is_some() { client.unscoped() } else { client.clone() };
         let mut answer = client.read(ROUTE, &[]).await?;
         let is_meant = |entry: &Value| match &service {
             Some(service) => entry["Service"] == service.as_str(),
@@ -77,6 +77,7 @@ impl ServiceCommand {
             let has =
                 |name: &String| had.iter().flat_map(|it| &it.dns_names).any(|it| it.eq_ignore_ascii_case(name.trim()));
             if add.is_empty() && !remove.iter().any(has) {
+                let service = Spelling::for_user(client).await.format(service.as_str());
                 let names = visible(&remove.join(", "));
                 return Err(CliError::NotYet {
                     text: format!(
@@ -91,11 +92,12 @@ impl ServiceCommand {
             return output.json(&answer);
         }
         let entries: Vec<Entry> = client.typed(ROUTE, &answer)?;
+        let spelling = Spelling::for_user(client).await;
         let released = |it: &Released| format!("{} until {}", it.dns_name, it.until);
         let lines = |list: Vec<String>| or_dash(Some(list.join(", ")).filter(|text| !text.is_empty()));
         let rows = entries.into_iter().map(|entry| {
             let left = entry.released.iter().map(released).collect();
-            [entry.service, lines(entry.dns_names), lines(left)]
+            [spelling.format(&entry.service), lines(entry.dns_names), lines(left)]
         });
         output.table(["Service", "DNS names", "Former ones in its leaves"], rows)
     }

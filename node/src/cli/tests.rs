@@ -10,6 +10,7 @@ use super::*;
 
 mod acl;
 mod mesh;
+mod namespace_classes;
 mod namespaces;
 mod refused_early;
 
@@ -20,6 +21,8 @@ type Seen = (String, Option<String>, Value);
 struct Canned {
     address: String,
     seen: Arc<Mutex<Vec<Seen>>>,
+    /// The `X-Consul-Namespace` headers of all requests.
+    namespaces: Arc<Mutex<Vec<String>>>,
 }
 
 impl Canned {
@@ -29,7 +32,12 @@ impl Canned {
         listener.set_nonblocking(true).expect("a listener");
         let seen = Arc::new(Mutex::new(Vec::new()));
         let (log, answers) = (seen.clone(), Arc::new(answers));
+        let namespaces = Arc::new(Mutex::new(Vec::new()));
+        let headers = namespaces.clone();
         let answer = move |request: Request| {
+            let namespace = request.headers().get("x-consul-namespace");
+            let namespace = namespace.map(|value| value.to_str().expect("text").to_owned());
+            headers.lock().expect("nobody panicked").extend(namespace);
             let (log, answers) = (log.clone(), answers.clone());
             async move { respond(request, &log, &answers).await }
         };
@@ -40,12 +48,17 @@ impl Canned {
                 axum::serve(listener, Router::new().fallback(answer)).await.expect("it serves");
             });
         });
-        Self { address, seen }
+        Self { address, seen, namespaces }
     }
 
     fn run(&self, arguments: &[&str]) -> (ExitCode, String, String) {
+        self.run_with(&[], arguments)
+    }
+
+    fn run_with(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (ExitCode, String, String) {
         let all = ["carrack", "--http-addr", &self.address].into_iter().chain(arguments.iter().copied());
-        let environment = [("CONSUL_HTTP_TOKEN".to_owned(), "secret".to_owned())].into();
+        let variables = [("CONSUL_HTTP_TOKEN", "secret")].iter().chain(variables);
+        let environment = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (mut output, mut errors) = (Vec::new(), Vec::new());
         let code = super::run(all.map(OsString::from), &environment, &mut output, &mut errors);
         let text = |bytes| String::from_utf8(bytes).expect("it is text").replace(&self.address, "http://server");
@@ -57,6 +70,10 @@ impl Canned {
         let (code, output, errors) = self.run(arguments);
         assert_eq!((code, errors.as_str()), (ExitCode::SUCCESS, ""), "{arguments:?}");
         output
+    }
+
+    fn namespaces(&self) -> Vec<String> {
+        self.namespaces.lock().expect("nobody panicked").drain(..).collect()
     }
 
     fn seen(&self) -> Vec<Seen> {
@@ -394,7 +411,7 @@ fn an_answer_of_something_else_is_no_panic() {
 
 #[test]
 fn no_server_is_exit_code_1_and_wrong_use_is_2() {
-    let nobody = Canned { address: "http://127.0.0.1:1".into(), seen: Arc::default() };
+    let nobody = Canned { address: "http://127.0.0.1:1".into(), seen: Arc::default(), namespaces: Arc::default() };
     let (code, _, errors) = nobody.run(&["status"]);
     assert_eq!(code, ExitCode::from(1));
     assert!(
@@ -404,7 +421,7 @@ fn no_server_is_exit_code_1_and_wrong_use_is_2() {
     for wrong in [&["stattus"][..], &["leaf", "get", "a/b/c"], &["ca", "config", "novalue"], &["token", "join"], &[]] {
         assert_eq!(nobody.run(wrong).0, ExitCode::from(2), "{wrong:?}");
     }
-    let far = Canned { address: "http://10.0.0.1:8500".into(), seen: Arc::default() };
+    let far = Canned { address: "http://10.0.0.1:8500".into(), seen: Arc::default(), namespaces: Arc::default() };
     assert_eq!(far.run(&["status"]).0, ExitCode::from(2));
     assert_eq!(nobody.run(&["--help"]).0, ExitCode::SUCCESS);
 }

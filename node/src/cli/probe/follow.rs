@@ -62,7 +62,12 @@ fn wiped<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Zeroizing<String>
 impl Followed {
     /// Follows a workload by a client of its agent.
     pub(super) fn start(target: Target, client: Client, tasks: &mut JoinSet<()>) -> Arc<Self> {
-        let leaf_path = format!("{LEAF}/{}", target.service());
+        let leaf_path = format!("{LEAF}/{}", target.service().unresolved().local());
+        // The leaf route takes the namespace from a header, not from the path.
+        let client = match target.service().namespace() {
+            Some(namespace) => client.in_namespace(namespace),
+            None => client,
+        };
         let (followed, client) = (Arc::new(Self { target, told: Mutex::default() }), Arc::new(client));
         let (of_roots, asking) = (followed.clone(), client.clone());
         tasks.spawn(async move { of_roots.follow(&asking, ROOTS, Told::take_roots).await });

@@ -172,8 +172,7 @@ impl Shared {
 
 /// Why the peer is not who it should be. That it is of the same trust domain was verified.
 fn unexpected(seen: &Verified, expected: &Target) -> Option<String> {
-    let is_it =
-        |id: &SpiffeId| matches!(&id.path, SpiffePath::Service { service, .. } if service == expected.service());
+    let is_it = |id: &SpiffeId| matches!(&id.path, SpiffePath::Service { service, .. } if expected.matches(service));
     (!is_it(&seen.id))
         .then(|| format!("the service {} was expected, and the leaf is that of {}", expected.service(), seen.id))
 }

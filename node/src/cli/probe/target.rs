@@ -4,7 +4,7 @@ use std::fmt;
 
 use carrack_authority::spiffe::Name;
 
-use crate::cli::{connection::normalised, error::CliError};
+use crate::cli::{connection::normalised, error::CliError, scope::ServiceArg};
 
 /// The most workloads: every one connects to every other, and each pair has its turn within two seconds.
 pub const WORKLOADS_MAX: usize = 16;
@@ -14,14 +14,14 @@ const FORM: &str = "write SERVICE@AGENT_URL, for example web@http://127.0.0.1:85
 /// A service, and the agent that gives its leaf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    service: Name,
+    service: ServiceArg,
     agent: String,
 }
 
 impl Target {
     /// A service and the address of its agent's HTTP API.
     pub fn new(service: Name, agent: String) -> Self {
-        Self { service, agent }
+        Self { service: service.into(), agent }
     }
 
     /// Reads one.
@@ -29,8 +29,7 @@ impl Target {
         let (service, agent) = text
             .split_once('@')
             .ok_or_else(|| CliError::usage(format!("the workload to probe with `{text}` names no agent"), FORM))?;
-        let service =
-            Name::parse_service("service", service).map_err(|error| CliError::usage(error.to_string(), FORM))?;
+        let service = service.parse::<ServiceArg>().map_err(|error| CliError::usage(error.to_string(), FORM))?;
         Ok(Self { service, agent: normalised(agent, false)? })
     }
 
@@ -52,8 +51,14 @@ impl Target {
     }
 
     /// The service.
-    pub fn service(&self) -> &Name {
+    pub const fn service(&self) -> &ServiceArg {
         &self.service
+    }
+
+    /// Whether a certificate for `service` belongs to this workload. The agent chooses the namespace of a bare name.
+    pub fn matches(&self, service: &Name) -> bool {
+        service.local() == self.service.unresolved().local()
+            && self.service.namespace().is_none_or(|namespace| namespace == service.namespace())
     }
 
     /// The address of its agent's HTTP API.

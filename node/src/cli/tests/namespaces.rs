@@ -69,3 +69,53 @@ fn suggested_intentions_are_of_the_namespace_that_was_named() {
     let printed = server.output(&["edges", "ledger", "--namespace", "fin", "--format", "json"]);
     assert!(printed.contains("fin/ledger") && !printed.contains("\"ledger\""), "{printed}");
 }
+
+#[test]
+fn services_of_default_are_qualified_for_users_of_other_namespaces() {
+    let edges = json!([{ "Source": "web", "Destination": "fin/ledger", "AllowedNow": true, "ByDefault": true }]);
+    let cache = json!({
+        "NodeName": "n1", "Datacenter": "dc1", "Server": "s1", "Roots": 1, "Tokens": 1,
+        "Leaves": [{ "Service": "web", "AccessorID": "a", "ValidBefore": "b", "RenewsAt": "c", "FailedRenewals": 0 }],
+    });
+    let token = json!({ "AccessorID": "1", "ServiceIdentities": [{ "ServiceName": "web" }] });
+    for (status, own, expected) in
+        [(200, "{}", "web"), (200, r#"{"Namespace": "fin"}"#, "default/web"), (500, "No cluster leader", "default/web")]
+    {
+        let server = Canned::start(vec![
+            ("GET /v1/acl/token/self", status, own.into()),
+            ("GET /v1/acl/token/1", 200, token.to_string()),
+            ("GET /v1/carrack/edges", 200, edges.to_string()),
+            ("GET /v1/carrack/agent/cache", 200, cache.to_string()),
+            ("GET /v1/carrack/service-names", 200, json!([names_of("web", &["a.example"])]).to_string()),
+        ]);
+        for command in ["edges", "intention suggest", "service names", "agent cache", "acl token read 1"] {
+            let arguments: Vec<&str> = command.split(' ').collect();
+            let printed = server.output(&arguments);
+            assert!(printed.split_whitespace().any(|word| word == expected), "{command}, {own}: {printed}");
+            let printed = server.output(&[&arguments[..], &["--format", "json"]].concat());
+            assert!(printed.contains("\"web\"") && !printed.contains("default/"), "{command}: {printed}");
+        }
+        assert!(!server.output(&["agent", "cache", "--namespace", "fin"]).contains("web"));
+    }
+}
+
+#[test]
+fn a_qualified_name_overrides_the_named_namespace() {
+    let server = ledgers();
+    let printed = server.output(&["service", "names", "default/ledger", "--namespace", "fin"]);
+    assert!(printed.contains("default/ledger") && !printed.contains("b.example"), "{printed}");
+    assert_eq!(server.namespaces(), [""; 0], "the server would filter the service out");
+    server.seen();
+    server.run(&["leaf", "list", "--service", "default/ledger", "--namespace", "fin"]);
+    assert_eq!(server.seen()[0].0, "GET /v1/carrack/leaves?service=ledger");
+    assert_eq!(server.namespaces(), [""; 0]);
+    server.run(&["jwt", "get", "default/ledger", "--audience", "db", "--namespace", "fin"]);
+    assert_eq!(server.seen()[0].2["Service"], "default/ledger");
+}
+
+#[test]
+fn a_bare_name_is_not_resolved_to_default_when_the_token_lookup_fails() {
+    let server = Canned::start(vec![("GET /v1/acl/token/self", 500, "No cluster leader".into())]);
+    let (code, _, errors) = server.run(&["service", "names", "ledger", "--dns", "c.example"]);
+    assert_eq!((code, server.seen().len()), (ExitCode::FAILURE, 1), "{errors}");
+}
