@@ -25,7 +25,7 @@ use crate::{
 /// What commit 980312d reads, writes and decides.
 pub const FIRST: FeatureLevel = FeatureLevel(1);
 
-/// The level after [`FIRST`].
+/// What commit 1419eaf reads, writes and decides.
 const SECOND: FeatureLevel = FeatureLevel(2);
 /// Messages of the consensus protocol in protobuf, where fields can be added.
 pub const OWN_MESSAGES: FeatureLevel = SECOND;
@@ -71,9 +71,14 @@ pub const FLOWS: FeatureLevel = SECOND;
 /// The primary knows which datacenters follow an activation that it has forgotten, and the next one is after theirs.
 pub const FORGOTTEN_ACTIVATIONS: FeatureLevel = SECOND;
 
+/// The level after that of commit 1419eaf.
+const THIRD: FeatureLevel = FeatureLevel(3);
+/// Deleting a namespace also deletes the binding rules that name it and its observed traffic.
+pub const NAMESPACE_CLEANUP: FeatureLevel = THIRD;
+
 impl FeatureLevel {
     /// The highest level that this build reads, writes and decides.
-    pub const SUPPORTED: Self = SECOND;
+    pub const SUPPORTED: Self = THIRD;
 }
 
 /// Variants that came after [`FIRST`] to any enum inside of commands and records: the enum, the variant, its level. Commands and

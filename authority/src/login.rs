@@ -101,6 +101,13 @@ pub struct BindingRule {
     pub modified: Revision,
 }
 
+impl BindingRule {
+    /// The part of the bind name before the slash, if it has one: a namespace, or a template for one.
+    pub fn namespace(&self) -> Option<&str> {
+        self.name.split_once('/').map(|(namespace, _)| namespace)
+    }
+}
+
 /// The auth methods and binding rules of a datacenter. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct Logins {

@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    spiffe::{Name, SpiffeId, service_name},
+    spiffe::{Name, SpiffeId, SpiffePath, service_name},
     time::Timestamp,
 };
 
@@ -35,6 +35,17 @@ pub struct Seen {
     pub is_allowed: bool,
     /// What has decided it.
     pub decider: String,
+}
+
+impl Seen {
+    /// The namespaces of the destination and, if it is a service, of the source.
+    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+        let source = match &self.source.path {
+            SpiffePath::Service { service, .. } => Some(service),
+            SpiffePath::Agent { .. } | SpiffePath::Server { .. } | SpiffePath::Account { .. } => None,
+        };
+        source.into_iter().chain([&self.destination]).map(Name::namespace)
+    }
 }
 
 /// What is known of one client and one service.
@@ -110,6 +121,17 @@ impl Flows {
             is_any = true;
         }
         is_any
+    }
+
+    /// Removes the pairs with an end in this namespace. Returns whether there were any.
+    pub(crate) fn remove_namespace(&mut self, namespace: &str) -> bool {
+        let found = self.all().filter(|flow| flow.seen.namespaces().any(|name| name == namespace));
+        let found: Vec<(Timestamp, Pair)> = found.map(|flow| (flow.last_at, pair(&flow.seen))).collect();
+        for entry in &found {
+            self.by_pair.remove(&entry.1);
+            self.by_time.remove(entry);
+        }
+        !found.is_empty()
     }
 
     fn forget_oldest(&mut self, before: Option<Timestamp>) -> bool {

@@ -20,6 +20,10 @@ const FORMAT_1: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/for
 /// The only server of another datacenter, which followed it. It has no snapshot yet.
 const SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-1-secondary.tar.gz");
 
+/// A server of commit 1419eaf, stopped cleanly. Its snapshot ends at entry 99 and holds the namespace `team-a`; the log after it creates and
+/// deletes `team-b`. Each namespace got a policy, a role, a token, an intention, a binding rule and a leaf.
+const FORMAT_2: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-2.tar.gz");
+
 fn unpacked(archive: &str) -> tempfile::TempDir {
     let place = tempfile::tempdir().unwrap();
     let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(place.path()).status().unwrap();
@@ -55,6 +59,23 @@ async fn a_directory_of_format_1_opens_whole() {
     let (state, last) = replay(&place.path().join("data")).await;
     let digest = state_digest(&state).unwrap().to_string();
     assert_eq!((last, digest.as_str()), (154, "18373160c4a4c8808dec280ff59c91a7ca0849f2c8719f42ea9c9319ae1bc6fe"));
+}
+
+/// The expected values are what that server reported before it stopped.
+#[tokio::test]
+async fn a_directory_of_format_2_opens_whole() {
+    let place = unpacked(FORMAT_2);
+    let (state, _) = replay(&place.path().join("data")).await;
+    assert_eq!(state.feature_level().0, 2);
+    assert_eq!(
+        state.issuances().head().to_string(),
+        "3fd5fb80d95fe5f198f9957fb6efe4215bddd0da7de10fed1ad22777dc2a773a"
+    );
+    assert_eq!(state.content_of_namespace(state.namespace("team-a").unwrap()).map(|(_, count)| count), [1; 4]);
+    assert_eq!(state.deleted_namespaces().collect::<Vec<_>>(), ["team-b"]);
+    let bound: Vec<&str> = state.logins().rules().map(|rule| rule.name.as_str()).collect();
+    assert_eq!(bound, ["team-a/web", "team-b/web"], "replaying level 2 must not apply the cleanup of level 3");
+    assert_eq!((state.acl().policies().count(), state.jwt_keys().count()), (101, 1));
 }
 
 #[tokio::test]

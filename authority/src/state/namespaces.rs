@@ -12,7 +12,7 @@ use crate::{
     },
     command::Command,
     intention::{IntentionKey, Party},
-    levels::NAMESPACES,
+    levels::{NAMESPACE_CLEANUP, NAMESPACES},
     outcome::{Rejection, WatchKey},
     planted::{self, Bug},
     spiffe::{DEFAULT_NAMESPACE, Name},
@@ -245,6 +245,30 @@ impl State {
                 change.touch(WatchKey::Token(accessor));
             }
         }
+    }
+
+    /// Removes this datacenter's own records that refer to a namespace by name, so that they cannot apply to a later one with that name.
+    /// `former` is the previous version of `role`; nothing happens unless `role` is a namespace that has just been created or deleted.
+    pub(super) fn remove_namespace_references(&mut self, change: &mut Change, role: &Role, former: Option<&Role>) {
+        let is_unchanged = former.is_some_and(|former| former.is_live_namespace() == role.is_live_namespace());
+        if role.of_namespace.is_none() || is_unchanged || !self.supports(NAMESPACE_CLEANUP) {
+            return;
+        }
+        // Also on creation: agents keep reporting the connections that they refuse to a deleted namespace's workloads.
+        if self.flows.remove_namespace(role.namespace()) {
+            change.touch(WatchKey::Flows);
+        }
+        if !role.is_live_namespace() {
+            let rules = self.logins.rules().filter(|rule| rule.namespace() == Some(role.namespace()));
+            for id in rules.map(|rule| rule.id).collect::<Vec<_>>() {
+                self.delete_binding_rule(change, &id);
+            }
+        }
+    }
+
+    /// Whether a namespace is deleted and its name is still reserved.
+    pub fn is_namespace_deleted(&self, name: &str) -> bool {
+        name != DEFAULT_NAMESPACE && self.namespace(name).is_some_and(|found| !found.is_live_namespace())
     }
 
     fn tokens_in(&self, namespace: RoleId) -> Vec<AccessorId> {

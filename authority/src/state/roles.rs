@@ -46,6 +46,7 @@ impl State {
         let role = Arc::new(role);
         self.acl.put_role(role.clone());
         change.touch(WatchKey::Policies);
+        self.remove_namespace_references(change, &role, former.as_deref());
         if former.is_some_and(|former| former.is_live_namespace()) && !role.is_live_namespace() {
             self.empty_namespace(change, &role)?;
         }
@@ -142,6 +143,7 @@ impl State {
             let role = Arc::new(role);
             self.acl.put_role(role.clone());
             change.touch(WatchKey::Policies);
+            self.remove_namespace_references(change, &role, found.as_deref());
             if role.of_namespace.is_some() && !role.is_live_namespace() {
                 self.forget_local_tokens_of(change, &role);
             }

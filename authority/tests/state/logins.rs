@@ -19,7 +19,7 @@ use crate::{
 
 const RULE: Uuid = Uuid::from_u128(0x7);
 
-fn method(max_token_ttl: Option<Duration>) -> AuthMethod {
+pub(crate) fn method(max_token_ttl: Option<Duration>) -> AuthMethod {
     AuthMethod {
         name: name("platform"),
         kind: "jwt".into(),

@@ -9,10 +9,12 @@ use carrack_authority::{
         namespace::{Deletion, record_name},
         parse_rules_of,
     },
-    id::Revision,
+    id::{FeatureLevel, Revision},
     intention::{Action, Source},
+    login::{BindKind, BindingRule},
     spiffe::Name,
     state::StateRecord,
+    traffic::Seen,
 };
 
 use crate::{
@@ -226,6 +228,70 @@ fn other_datacenters_follow_namespaces_and_confirm_a_deletion() {
     confirmed.of_namespace.as_mut().unwrap().deletion.as_mut().unwrap().unconfirmed.clear();
     assert_eq!(put(&mut primary, &confirmed), Outcome::Done);
     assert!(waiting(&primary).free_at.is_some());
+}
+
+/// Adds a binding rule and an observed connection for a service of each team.
+fn refer_to_teams(state: &mut State) {
+    let method = Box::new(crate::logins::method(None));
+    assert_eq!(propose(state, START, Command::PutAuthMethod { expected: Revision(0), method }), Outcome::Done);
+    for (number, name) in [(1, "team-a/web"), (2, "team-b/web")] {
+        let rule = Box::new(BindingRule {
+            id: uuid::Uuid::from_u128(number),
+            description: String::new(),
+            method: crate::logins::method(None).name,
+            selector: String::new(),
+            kind: BindKind::Service,
+            name: name.into(),
+            created: Revision(0),
+            modified: Revision(0),
+        });
+        assert_eq!(propose(state, START, Command::PutBindingRule { expected: Revision(0), rule }), Outcome::Done);
+        note_connection(state, name);
+    }
+}
+
+fn note_connection(state: &mut State, destination: &str) {
+    let seen = Seen { destination: service(destination), ..crate::traffic::seen("api", "web", 1, 0) };
+    assert_eq!(propose(state, START, Command::NoteFlows(vec![seen])), Outcome::Done);
+}
+
+/// The bind names of all rules, then the destinations of all observed connections.
+fn references(state: &State) -> Vec<String> {
+    let rules = state.logins().rules().map(|rule| rule.name.clone());
+    rules.chain(state.flows().all().map(|flow| flow.seen.destination.to_string())).collect()
+}
+
+#[test]
+fn every_datacenter_drops_its_binding_rules_and_traffic_of_a_deleted_namespace() {
+    let (mut primary, _) = with_teams();
+    let mut secondary = secondary();
+    raise(&mut secondary);
+    follow_all(&primary, &mut secondary);
+    refer_to_teams(&mut primary);
+    refer_to_teams(&mut secondary);
+    let role = deleted(&primary, "team-a");
+    assert_eq!(put(&mut primary, &role), Outcome::Done);
+    follow_all(&primary, &mut secondary);
+    assert_eq!([references(&primary), references(&secondary)], [["team-b/web"; 2]; 2]);
+
+    // Traffic that is reported after the deletion does not carry over to the next namespace of that name.
+    note_connection(&mut primary, "team-a/web");
+    let later = role_free_at(&primary).plus(Duration::from_secs(1));
+    assert_eq!(propose(&mut primary, later, Command::DeleteRole { role: role_id(11) }), Outcome::Done);
+    let create = Command::PutRole { expected: Revision(0), role: Box::new(namespace(13, "team-a")) };
+    assert_eq!(propose(&mut primary, later, create), Outcome::Done);
+    assert_eq!(references(&primary), ["team-b/web"; 2]);
+}
+
+#[test]
+fn at_feature_level_2_a_deletion_keeps_binding_rules_and_traffic() {
+    let mut state = issuing();
+    raise_to(&mut state, FeatureLevel(2));
+    assert_eq!(put(&mut state, &namespace(11, "team-a")), Outcome::Done);
+    refer_to_teams(&mut state);
+    let role = deleted(&state, "team-a");
+    assert_eq!(put(&mut state, &role), Outcome::Done);
+    assert_eq!(references(&state), ["team-a/web", "team-b/web", "team-a/web", "team-b/web"]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::{
     world::*,
 };
 
-fn seen(source: &str, destination: &str, allowed: u64, denied: u64) -> Seen {
+pub(crate) fn seen(source: &str, destination: &str, allowed: u64, denied: u64) -> Seen {
     Seen {
         source: format!("spiffe://example.org/ns/default/dc/dc1/svc/{source}").parse().unwrap(),
         destination: name(destination),

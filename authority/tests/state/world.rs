@@ -283,16 +283,19 @@ pub(crate) fn issuing() -> State {
     state
 }
 
-/// A rotation away from a root, to one that the provider makes.
 /// Raises a datacenter of one server to the highest feature level.
 pub(crate) fn raise(state: &mut State) {
-    let level = FeatureLevel::SUPPORTED;
+    raise_to(state, FeatureLevel::SUPPORTED);
+}
+
+pub(crate) fn raise_to(state: &mut State, level: FeatureLevel) {
     let announced = Command::AnnounceServer { node: NodeId(1), addresses: addresses("a"), supports: level };
     for command in [announced, Command::RaiseFeatureLevel { expected: FeatureLevel(1), level }] {
         assert_eq!(propose(state, START, command), Outcome::Done);
     }
 }
 
+/// A rotation away from a root, to one that the provider makes.
 pub(crate) fn rotation_from(active: &str) -> RotationRequest {
     RotationRequest {
         cause: RotationCause::Operator,
