@@ -104,6 +104,18 @@ fn no_ignored_tests_no_unfinished_code_and_no_unexplained_exceptions() {
 }
 
 #[test]
+fn http_handlers_propose_only_through_the_authorizing_method() {
+    let sources = files::rust_sources();
+    let proposes_directly = |text: &str| {
+        let code: String = text.split_whitespace().collect();
+        code.matches(".propose(").count() > code.matches("call.propose(").count()
+    };
+    let handlers = sources.iter().filter(|(path, _)| path.starts_with("node/api/src/http/"));
+    let direct: Vec<&str> = handlers.filter(|(_, text)| proposes_directly(text)).map(|(path, _)| &**path).collect();
+    assert_eq!(direct, ["node/api/src/http/call.rs"], "use `Call::propose`, which authorizes the command");
+}
+
+#[test]
 fn each_advisory_of_the_page_has_its_test() {
     let page = std::fs::read_to_string(files::root().join(advisories::PAGE)).expect("the page is there");
     expect_none(&advisories::violations(&page, &files::rust_sources()));

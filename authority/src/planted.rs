@@ -59,6 +59,8 @@ bugs! {
     TokensOutliveNamespace = "tokens-outlive-namespace",
     /// What all tokens of a namespace have is merged with what each has.
     NamespaceDefaultsMerged = "namespace-defaults-merged",
+    /// `acl:write` in one namespace counts in all of them.
+    AclWriteCrossesNamespaces = "acl-write-crosses-namespaces",
     /// The retired roots of a server in other hands stay as they are.
     RetiredRootsSpared = "retired-roots-spared",
     /// Apply walks through a hash map.

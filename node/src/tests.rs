@@ -9,6 +9,8 @@ mod consul_api;
 mod datacenter;
 mod intentions;
 mod logins;
+mod namespace_isolation;
+mod namespace_routes;
 mod namespaces;
 mod own;
 mod rights;

@@ -64,3 +64,22 @@ fn an_agent_has_its_servers_answer_what_it_does_not_know() {
         wait::holds(is_told, || format!("{} {}", answer.status, answer.body))
     });
 }
+
+#[test]
+fn an_agent_stops_serving_the_cached_leaf_of_a_deleted_namespace() {
+    let cluster = Cluster::form(1);
+    let directory = TempDir::new().expect("a temporary directory");
+    let agent = agent(&cluster, "n1", &directory);
+    let client = agent.client().with_token(&cluster.token);
+    wait::until("the namespace to be created", || {
+        let response = client.send("PUT", "/v1/namespace", Some(&json!({ "Name": "team-a" })))?;
+        wait::holds(response.status == 200, || response.body.clone())
+    });
+    let leaf = "/v1/agent/connect/ca/leaf/web?ns=team-a";
+    send(&client, "GET", leaf, None, 200);
+    send(&client, "DELETE", "/v1/namespace/team-a", None, 200);
+    wait::until("the agent to refuse the leaf", || {
+        let response = client.send("GET", leaf, None)?;
+        wait::holds(response.status == 403, || response.status.to_string())
+    });
+}

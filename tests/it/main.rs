@@ -31,6 +31,7 @@ mod moved;
 mod namespaces;
 mod old_copies;
 mod open_files;
+mod other_datacenter;
 mod proxies;
 mod recovery_key;
 mod restart;

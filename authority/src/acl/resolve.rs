@@ -14,6 +14,7 @@ use super::{
 use crate::{
     given::Given,
     intention::Party,
+    planted::{self, Bug},
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffePath},
 };
 
@@ -27,14 +28,16 @@ pub struct Lacks<'a> {
     pub permission: &'static str,
     /// What it would be on.
     pub on: &'a Name,
+    /// Printed before the name; see [`Authorizer::qualifier`].
+    qualifier: &'static str,
 }
 
 impl Lacks<'_> {
     /// Consul's sentence, without its beginning `Permission denied`.
     pub fn of(self, accessor: AccessorId) -> String {
-        let Self { permission, on } = self;
+        let Self { permission, on, qualifier } = self;
         let on = Given::new(on.as_str());
-        format!("token with AccessorID '{accessor}' lacks permission '{permission}' on \"{on}\"")
+        format!("token with AccessorID '{accessor}' lacks permission '{permission}' on \"{qualifier}{on}\"")
     }
 }
 
@@ -156,7 +159,19 @@ impl Authorizer {
             // Kubernetes says who that is, and no token.
             SpiffePath::Account { account, .. } => ("kubernetes:review", account, false),
         };
-        if is_given { Ok(()) } else { Err(Lacks { permission, on }) }
+        if is_given {
+            return Ok(());
+        }
+        let is_service = matches!(identity, SpiffePath::Service { .. });
+        Err(Lacks { permission, on, qualifier: if is_service { self.qualifier(on.as_str()) } else { "" } })
+    }
+
+    /// The prefix that makes a service name in a refusal unambiguous. A name in `default` is stored without its namespace, but to the holder
+    /// of a token that works in other namespaces, a bare `web` means the `web` of one of those.
+    pub fn qualifier(&self, service: &str) -> &'static str {
+        let uses_namespaces =
+            self.defaults.is_some() || self.rules().any(|rule| matches!(rule.scope, Scope::In { .. }));
+        if uses_namespaces && !service.contains('/') { "default/" } else { "" }
     }
 
     /// Whether a node may be seen.
@@ -189,9 +204,15 @@ impl Authorizer {
         self.allows_any(Resource::Acl, Region::Every, Access::Read)
     }
 
+    /// Whether the token has `acl:write` in at least one namespace.
+    pub fn acl_write_somewhere(&self) -> bool {
+        self.allows_any(Resource::Acl, Region::Every, Access::Write)
+    }
+
     /// Whether the tokens and policies of a namespace may be written.
     pub fn acl_write(&self, namespace: &Name) -> bool {
         self.allows(Resource::Acl, namespace.as_str(), "", Access::Write)
+            || (planted::is(Bug::AclWriteCrossesNamespaces) && self.acl_write_somewhere())
     }
 
     /// Whether a namespace may be seen: as Consul has it, by whoever may see anything in it.

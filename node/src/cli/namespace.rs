@@ -78,6 +78,7 @@ struct Namespace {
     #[serde(rename = "ACLs")]
     acls: Option<Defaults>,
     deleted_at: Option<String>,
+    warning: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -94,6 +95,8 @@ struct Content {
     policies: usize,
     roles: usize,
     intentions: usize,
+    #[serde(default)]
+    login_references: Vec<String>,
     #[serde(default)]
     unconfirmed: Vec<String>,
     free_at: Option<String>,
@@ -164,7 +167,7 @@ fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(),
     output.facts(facts(namespace))
 }
 
-fn facts(namespace: Namespace) -> [(&'static str, Option<String>); 5] {
+fn facts(namespace: Namespace) -> [(&'static str, Option<String>); 6] {
     let defaults = namespace.acls.unwrap_or_default();
     [
         ("Name", Some(namespace.name)),
@@ -172,6 +175,7 @@ fn facts(namespace: Namespace) -> [(&'static str, Option<String>); 5] {
         ("Default policies", some_lines(link_names(defaults.policy_defaults.as_deref()))),
         ("Default roles", some_lines(link_names(defaults.role_defaults.as_deref()))),
         ("Deleted", namespace.deleted_at),
+        ("Warning", namespace.warning),
     ]
 }
 
@@ -203,11 +207,17 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 
 async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let content = content(name, client).await?;
+    for reference in &content.login_references {
+        output.note(&format!("{reference} names the namespace `{name}`"));
+    }
     if !is_forced && !content.is_empty() {
         let what = format!("the namespace `{name}` has {} in it, which go with it", content.text());
         return Err(CliError::usage(what, "add --force to delete all of it"));
     }
     client.delete(&route(name)).await?;
+    if !content.login_references.is_empty() {
+        output.note("binding rules are deleted with the namespace from feature level 3; `carrack status` reports the settings that remain");
+    }
     if output.format() == Format::Json {
         return output.json(&json!({ "Deleted": name }));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
 
 use super::{
     Command,
@@ -176,7 +176,12 @@ impl NamespaceClass {
     ) -> Result<(), CliError> {
         let is_restrictive = |name: &str| name != "*" && !name.eq_ignore_ascii_case(DEFAULT_NAMESPACE);
         match (self, connection.namespace.as_deref()) {
-            (Shared, Some(flag)) if is_restrictive(flag) => output.note("--namespace has no effect on this command"),
+            // An invalid name gets an error later, which needs no note.
+            (Shared, Some(flag))
+                if is_restrictive(flag) && Name::parse_namespace(&flag.to_ascii_lowercase()).is_ok() =>
+            {
+                output.note("--namespace has no effect on this command");
+            }
             (DatacenterWide, Some(flag)) if is_restrictive(flag) => {
                 return Err(CliError::usage(
                     "--namespace cannot be used with this command: it acts on the whole datacenter, not on one namespace",

@@ -4,16 +4,16 @@ use serde_json::{Value, json};
 
 use super::datacenter::Datacenter;
 
-async fn made(datacenter: &Datacenter, path: &str, body: Value) -> Value {
+pub(super) async fn made(datacenter: &Datacenter, path: &str, body: Value) -> Value {
     datacenter.put(path).managed().json(&body).ok().await
 }
 
-fn secret(token: &Value) -> String {
+pub(super) fn secret(token: &Value) -> String {
     token["SecretID"].as_str().expect("it was made").to_owned()
 }
 
 /// A namespace, and the secret of its administrator: he has all of it, and nothing else.
-async fn team(datacenter: &Datacenter, name: &str) -> String {
+pub(super) async fn team(datacenter: &Datacenter, name: &str) -> String {
     made(datacenter, "/v1/namespace", json!({ "Name": name, "Description": "a team" })).await;
     let rules = "acl = \"write\" service_prefix \"\" { policy = \"write\" intentions = \"write\" }";
     let policy = json!({ "Name": "administrators", "Namespace": name, "Rules": rules });

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use carrack_api::http::{
     access::Right,
-    routes::{ROUTES, Route},
+    routes::{NamespaceUse, ROUTES, Route},
 };
 use serde_json::json;
 
@@ -86,7 +86,8 @@ fn the_page_on_rights_says_what_the_table_says() {
     let mut page = String::from(
         "# Rights\n\nWhat a token must be allowed to do for each route of a server. `UPDATE_EXPECT=1` and the test of this name write the page.\n\n\
          `operator:write` is the CA itself: whoever has it can let a server join, which can open the root's key.\n\n\
-         | route | right | on what |\n|---|---|---|\n",
+         The last column says how the route treats a [namespace](namespaces.md#which-requests-take-a-namespace).\n\n\
+         | route | right | on what | namespace |\n|---|---|---|---|\n",
     );
     for route in ROUTES {
         let rights: Vec<String> = needed(route).iter().map(|right| format!("`{right}`")).collect();
@@ -111,7 +112,12 @@ fn the_page_on_rights_says_what_the_table_says() {
             (Right::AgentRead, _) => (rights.join(""), "the machine that is asked"),
             _ => (rights.join(""), ""),
         };
-        writeln!(page, "| `{} {}` | {rights} | {on} |", route.method, route.path).unwrap();
+        let namespace = match route.namespace_use {
+            NamespaceUse::Scoped => "scoped",
+            NamespaceUse::Independent => "independent",
+            NamespaceUse::Refused => "refused",
+        };
+        writeln!(page, "| `{} {}` | {rights} | {on} | {namespace} |", route.method, route.path).unwrap();
     }
     expect_test::expect_file!["../../../docs/rights.md"].assert_eq(&page);
 }

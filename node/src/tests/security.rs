@@ -14,7 +14,7 @@ use super::{
     rights::ENDS_A_LOGIN,
 };
 
-fn concrete(route: &Route) -> String {
+pub(super) fn concrete(route: &Route) -> String {
     let path =
         route.path.replace("{service}", "web").replace("{name}", "global-management").replace("{member}", "absent");
     let path = path.replace("{mount}", "pki");
@@ -22,7 +22,7 @@ fn concrete(route: &Route) -> String {
         .replace("{id}", "11111111-2222-3333-4444-555555555555")
 }
 
-fn method(route: &Route) -> &'static str {
+pub(super) fn method(route: &Route) -> &'static str {
     match route.method.as_str() {
         "GET" => "GET",
         "POST" => "POST",

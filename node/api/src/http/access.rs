@@ -223,20 +223,25 @@ impl<'a> Need<'a> {
 
     /// Refuses a token that lacks it.
     pub fn check(self, accessor: AccessorId, authorizer: &Authorizer) -> Result<(), HttpError> {
-        if self.is_given(authorizer) { Ok(()) } else { Err(self.refusal(Some(accessor))) }
+        if self.is_given(authorizer) { Ok(()) } else { Err(self.refusal(Some((accessor, authorizer)))) }
     }
 
     /// The refusal of a token, or of whoever showed none.
-    fn refusal(self, accessor: Option<AccessorId>) -> HttpError {
+    fn refusal(self, token: Option<(AccessorId, &Authorizer)>) -> HttpError {
         if self == Self::AnyToken {
             return HttpError::PermissionDenied("anonymous token: this request needs a token".into());
         }
-        let who = match accessor {
-            None | Some(AccessorId::ANONYMOUS) => "anonymous token".into(),
-            Some(accessor) => format!("token with AccessorID '{accessor}'"),
+        let who = match token {
+            None | Some((AccessorId::ANONYMOUS, _)) => "anonymous token".into(),
+            Some((accessor, _)) => format!("token with AccessorID '{accessor}'"),
         };
         let (permission, on) = self.words();
-        let on = on.map(|on| format!(" on \"{}\"", Given::new(on))).unwrap_or_default();
+        let is_service = matches!(
+            self,
+            Self::ServiceRead(_) | Self::ServiceWrite(_) | Self::IntentionRead(_) | Self::IntentionWrite(_)
+        );
+        let qualifier = |on| token.filter(|_| is_service).map_or("", |(_, authorizer)| authorizer.qualifier(on));
+        let on = on.map(|on| format!(" on \"{}{}\"", qualifier(on), Given::new(on))).unwrap_or_default();
         HttpError::PermissionDenied(format!("{who} lacks permission '{permission}'{on}"))
     }
 }

@@ -24,6 +24,7 @@ use super::{
     fields::Fields,
     parameters::parse_uuid,
     uuids::{not_uuid, random_uuid},
+    write_authorization::parse_namespace,
 };
 
 /// A role as Consul's JSON has it.
@@ -137,7 +138,7 @@ pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let former = found(&view, id, true)?;
     view.state().only_in_primary("a role")?;
-    let namespace = Name::parse_namespace(former.namespace()).unwrap_or_else(|_| Name::default_namespace());
+    let namespace = parse_namespace(former.namespace())?;
     if draft.namespace.as_ref().is_some_and(|named| *named != namespace) {
         return Err(HttpError::BadRequest(format!("Cannot change the Namespace of a role, which is `{namespace}`")));
     }

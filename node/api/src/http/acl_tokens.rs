@@ -1,6 +1,6 @@
 //! Tokens: made, read, changed, cloned, deleted. Secrets are in the answers that make them and nowhere else.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::{body::Bytes, response::Response};
 use carrack_authority::{
@@ -92,20 +92,14 @@ pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
     let accessor = accessor(&call)?;
     if call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false") {
         let read = |view: &View| {
-            let anonymous = Token::anonymous();
-            let token = match found(view, accessor, call.now(), false) {
-                Err(_) if accessor == AccessorId::ANONYMOUS => &anonymous,
-                found => found?,
-            };
+            let token = found(view, accessor, call.now(), false)?;
             Ok(ExpandedToken::of(token, view.state(), &call.edge.context.identity.name))
         };
         return call.read(WatchKey::Policies, read).await;
     }
     let read = |view: &View| {
-        if accessor == AccessorId::ANONYMOUS {
-            return Ok(TokenEntry::anonymous(view.state()));
-        }
-        Ok(TokenEntry::of(found(view, accessor, call.now(), false)?, view.state()))
+        let token = found(view, accessor, call.now(), false)?;
+        Ok(if token.is_anonymous() { TokenEntry::anonymous(view.state()) } else { TokenEntry::of(token, view.state()) })
     };
     call.read(WatchKey::Token(accessor), read).await
 }
@@ -176,12 +170,7 @@ pub(super) async fn clone(call: Call) -> Result<Response, HttpError> {
 pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
     let draft = TokenDraft::read(&call.body)?;
     let view = call.committed_view().await?;
-    let (accessor, anonymous) = (accessor(&call)?, Token::anonymous());
-    let former = match found(&view, accessor, call.now(), true) {
-        // It is there before anybody has written it.
-        Err(_) if accessor == AccessorId::ANONYMOUS => &anonymous,
-        found => found?,
-    };
+    let former = found(&view, accessor(&call)?, call.now(), true)?;
     if !former.is_local {
         view.state().only_in_primary(GLOBAL_TOKEN)?;
     }
@@ -264,9 +253,12 @@ fn check_description(former: &Token, description: &str) -> Result<(), HttpError>
 
 /// The token, if the caller may see or write those of its namespace.
 fn found(view: &View, accessor: AccessorId, now: Timestamp, is_written: bool) -> Result<&Token, HttpError> {
-    let token = view.state().acl().token(accessor, now);
+    // The anonymous token exists before it is first written. It belongs to `default`, and is authorized like any other token.
+    static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);
+    let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
+    let token = view.state().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
     let token = token.filter(|token| view.may_acl(view.state().namespace_of(token).as_str(), is_written));
-    token.map(|token| &**token).ok_or_else(|| HttpError::NotFound(NOT_FOUND.into()))
+    token.ok_or_else(|| HttpError::NotFound(NOT_FOUND.into()))
 }
 
 fn is_alive(token: &Token, now: Timestamp) -> bool {

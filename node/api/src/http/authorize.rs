@@ -176,8 +176,7 @@ pub(super) async fn answer(call: Call) -> Result<Response, HttpError> {
         default: call.edge.context.default_policy,
         revocation: question.serial.and_then(|serial| state.revocations().of_serial(&serial)).map(|found| &**found),
         revoked_issuers,
-        deleted_namespace: question
-            .deleted_namespace(|name| state.namespace(name).is_some_and(|found| !found.is_live_namespace())),
+        deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),
         roots: &if question.is_about_issuer(is_any_revoked) { roots() } else { Vec::new() },
         issuers: &if is_any_revoked { question.issuers(state) } else { Vec::new() },
         now: call.now(),

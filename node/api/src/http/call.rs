@@ -33,6 +33,7 @@ use super::{
     edge::Edge,
     error::{HttpError, RETRY_AFTER},
     parameters::{Consistency, Parameters},
+    write_authorization::{Verdict, authorize},
 };
 
 /// How long a read waits for a leader's confirmation: Consul's `rpc_hold_timeout`.
@@ -45,6 +46,18 @@ pub(super) type Handler = fn(Call) -> BoxFuture<'static, Result<Response, HttpEr
 
 /// Selects the part of a body that may leave for another datacenter.
 pub(super) type PassedOn = fn(&[u8]) -> Result<Bytes, HttpError>;
+
+/// How a route treats `?ns=` and `X-Consul-Namespace`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NamespaceUse {
+    /// The namespace selects the objects that the route reads or writes.
+    Scoped,
+    /// Any namespace is accepted, because the result is right for all of them: the route reads data that they share, or the request
+    /// identifies its object in full. Consul's clients send their configured namespace with every request.
+    Independent,
+    /// A namespace other than `default` is refused, because the route would act outside of it.
+    Refused,
+}
 
 /// One method of one path.
 pub struct Route {
@@ -62,6 +75,10 @@ pub struct Route {
     pub is_forwardable: bool,
     /// The table of the primary that it may write.
     pub table: Option<Table>,
+    /// Whether a secondary forwards the request to the primary when only the primary can handle it.
+    pub falls_back_to_primary: bool,
+    /// How it treats the request's namespace.
+    pub namespace_use: NamespaceUse,
     /// The part of a body that may leave for another datacenter; `None`: all of it.
     pub passed_on: Option<PassedOn>,
     /// The fields of its rows, by which `?filter=` chooses among them: `Policies.Name` is that of each in the list `Policies`.
@@ -96,6 +113,8 @@ pub struct View {
     pub caller: Caller,
     /// How fresh it is.
     pub freshness: Freshness,
+    /// The namespace that the request names explicitly.
+    scope: Option<Name>,
 }
 
 impl View {
@@ -109,9 +128,13 @@ impl View {
         self.caller.token()
     }
 
-    /// Whether the caller may see, or write, the tokens, policies and roles of a namespace.
+    /// Whether this request may read, or write, the tokens, policies and roles of a namespace: the caller has the permission there, and the
+    /// request does not name another namespace.
     pub fn may_acl(&self, namespace: &str, is_written: bool) -> bool {
         let Ok(name) = Name::parse_namespace(namespace) else { return false };
+        if self.scope.as_ref().is_some_and(|scope| *scope != name) {
+            return false;
+        }
         let need = if is_written { Need::AclWrite(&name) } else { Need::AclRead(&name) };
         self.caller.expect(need, self.state()).is_ok()
     }
@@ -259,7 +282,7 @@ impl Call {
         let (right, namespace) = (self.route.right, self.listed_namespace());
         let caller = right.check(&self.parameters, &namespace, &self.variable, &applied.state, self.edge.moment())?;
         let freshness = self.freshness(&applied, consistency);
-        Ok(View { applied, caller, freshness })
+        Ok(View { applied, caller, freshness, scope: self.parameters.explicit_namespace.clone() })
     }
 
     fn freshness(&self, applied: &AppliedState, consistency: Consistency) -> Freshness {
@@ -346,9 +369,15 @@ impl Call {
         self.parameters.waits_with_jitter(&*self.edge.context.entropy)
     }
 
-    /// Proposes a command and waits for its outcome, and until this server has applied it.
+    /// Authorizes a command against the object that it changes, proposes it, and waits for its outcome. Handlers write only through this
+    /// method; a repository check enforces that.
     pub async fn propose(&self, command: Command) -> Result<Proposed, HttpError> {
         let replica = &self.edge.context.replica;
+        let view = self.checked(replica.state(), Consistency::Default)?;
+        if authorize(&command, self.route.right, &view.caller, view.state())? == Verdict::NothingToDelete {
+            return Ok(Proposed { index: view.state().index(), outcome: Outcome::Done });
+        }
+        drop(view);
         let deadline = Instant::now() + WRITE_WITHIN;
         let proposed = replica.propose(command, deadline).await.map_err(of_proposal)?;
         if let Outcome::Rejected(rejection) = proposed.outcome {

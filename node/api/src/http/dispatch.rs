@@ -10,14 +10,14 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
-use carrack_authority::{Rejection, given::Given, spiffe::Name};
+use carrack_authority::{Rejection, State, given::Given, spiffe::Name};
 use carrack_host::{log, tls::peer::Place};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::{
     access::{Caller, Right, Variable, namespace_of},
     answer, body, bundles,
-    call::{Call, Route, of_read},
+    call::{Call, NamespaceUse, Route, of_read},
     edge::{Edge, Listener},
     error::{HttpError, RETRY_AFTER, Unread},
     forward::Passage,
@@ -128,10 +128,22 @@ async fn admit(
     let body = body::read(body, &parts.headers, route.body_bytes_max).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
     if let Some(datacenter) = &parameters.other_datacenter {
-        let answered = Passage::new(parts, body).to(&edge, route, &parameters, datacenter).await;
-        return answered.map(Admitted::Answered);
+        let passage = Passage::new(parts, body);
+        // `passed_on` parses the body, so the caller must be authorized first.
+        if route.passed_on.is_some()
+            && let Err(refusal) = check_caller(&edge, &edge.context.replica.state().state, route, &parameters, None)
+        {
+            if parameters.secret.is_none() {
+                return Err(refusal);
+            }
+            if let Some(refusal) = passage.remote_refusal(&edge, &parameters, datacenter).await? {
+                return Ok(Admitted::Answered(refusal));
+            }
+        }
+        return passage.to(&edge, route, &parameters, datacenter).await.map(Admitted::Answered);
     }
-    if listener == Listener::Wan || route.table.is_none() {
+    // This includes requests from other datacenters. They cannot loop: only a secondary forwards them, and only to the primary.
+    if !route.falls_back_to_primary {
         return Ok(Admitted::Here(Call { edge, route, peer, parameters, variable, body }));
     }
     let passage = Box::new((Passage::new(parts, body.clone()), parameters.clone()));
@@ -178,6 +190,7 @@ async fn enter(
         Some(datacenter) => refuse_hops(listener, datacenter)?,
         None => {
             let (namespace, named) = admit_caller(edge, route, &parameters, text.as_deref()).await?;
+            refuse_namespace(route, &parameters)?;
             (parameters.namespace, variable) = (Some(namespace), named);
             if parameters.secret.is_some() && route.right != Right::Public {
                 request.extensions().get::<Place>().into_iter().for_each(Place::keep);
@@ -233,7 +246,24 @@ fn local_token(primary: &Name, answered: Result<Response, HttpError>) -> HttpErr
     }
 }
 
-/// What another datacenter has passed on is answered here or not at all: nothing goes round.
+/// Refuses a namespace on a route that would act outside of it.
+fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpError> {
+    let named = parameters.explicit_namespace.as_ref().filter(|named| !named.is_default());
+    let Some(named) = named.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
+    let reason = if matches!(route.right, Right::AclRead | Right::AclWrite) {
+        format!(
+            "auth methods and binding rules belong to `default` (to bind into the namespace, write the BindName `{named}/NAME`)"
+        )
+    } else {
+        "it is not limited to one namespace".into()
+    };
+    Err(HttpError::BadRequest(format!(
+        "{} {} cannot apply to the namespace `{named}`: {reason}; send it without ?ns= and X-Consul-Namespace",
+        route.method, route.path
+    )))
+}
+
+/// A request from another datacenter must name this one in `?dc=`.
 fn refuse_hops(listener: Listener, datacenter: &str) -> Result<(), HttpError> {
     if listener != Listener::Wan {
         return Ok(());
@@ -266,6 +296,21 @@ fn read_parameters(edge: &Edge, uri: &Uri, headers: &HeaderMap) -> Result<Parame
     Ok(parameters)
 }
 
+/// Checks the route's permission on one version of the state. Returns the request's namespace and the parsed path variable.
+fn check_caller(
+    edge: &Edge,
+    state: &State,
+    route: &Route,
+    parameters: &Parameters,
+    text: Option<&str>,
+) -> Result<(Name, Variable), HttpError> {
+    let moment = edge.moment();
+    let namespace = namespace_of(parameters, state, moment.now);
+    let variable = Variable::read(route.right, text, &namespace)?;
+    route.right.check(parameters, &namespace, &variable, state, moment)?;
+    Ok((namespace, variable))
+}
+
 /// Refuses who lacks the route's right before his body is read; answers in which namespace he asks, and for what. A token or right that this server has not applied yet is
 /// looked for in the committed state: whoever was given a token may use it on every server at once.
 async fn admit_caller(
@@ -275,13 +320,7 @@ async fn admit_caller(
     text: Option<&str>,
 ) -> Result<(Name, Variable), HttpError> {
     let replica = &edge.context.replica;
-    let check = |applied: &carrack_raft::AppliedState| {
-        let (state, moment) = (&applied.state, edge.moment());
-        let namespace = namespace_of(parameters, state, moment.now);
-        let variable = Variable::read(route.right, text, &namespace)?;
-        route.right.check(parameters, &namespace, &variable, state, moment)?;
-        Ok((namespace, variable))
-    };
+    let check = |applied: &carrack_raft::AppliedState| check_caller(edge, &applied.state, route, parameters, text);
     let refusal = match check(&replica.state()) {
         Err(refusal) => refusal,
         admitted => return admitted,

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use axum::{
     body::{Body, Bytes},
     extract::Query,
-    http::{HeaderName, HeaderValue, Method, Uri, header, request::Parts},
+    http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::Response,
 };
 use carrack_authority::{WatchKey, federation::Table, given::Given};
@@ -85,6 +85,29 @@ impl Passage {
             wait_until_here(edge, table, answered.index).await;
         }
         Ok(response(answered))
+    }
+
+    /// Asks `datacenter` whether it authorizes this request, without sending the body: the token may be local to that datacenter. Returns its
+    /// response if it does not.
+    ///
+    /// Every release checks the token before it parses the body. So a body that is not JSON gets 400 exactly when the token is accepted, and
+    /// changes nothing.
+    pub(super) async fn remote_refusal(
+        &self,
+        edge: &Edge,
+        parameters: &Parameters,
+        datacenter: &str,
+    ) -> Result<Option<Response>, HttpError> {
+        let _places = edge.forwarding.places(parameters)?;
+        let probe = ForwardedRequest {
+            method: self.parts.method.clone(),
+            path_and_query: self.path_and_query(Some(datacenter))?,
+            headers: self.headers(parameters),
+            body: Bytes::from_static(b"["),
+        };
+        let answered = edge.context.others.call(datacenter, probe, ANSWER_WITHIN).await;
+        let answered = answered.map_err(|error| of_call(error, false))?;
+        Ok((answered.status != StatusCode::BAD_REQUEST).then(|| response(answered)))
     }
 
     /// The request as a server of this datacenter answers it. What it says of a datacenter that server reads.

@@ -31,7 +31,12 @@ pub(crate) async fn answer_forwarded(edge: &Edge, router: &Router, request: Forw
         let text = format!("the answer has more than {ANSWER_BYTES_MAX} bytes: ask a server of that datacenter itself");
         return plain(StatusCode::INSUFFICIENT_STORAGE, &text);
     };
-    let index = table.map_or(0, |table| edge.context.replica.state().state.table_revision(table).0);
+    // The sender waits until it has replicated this revision, so it must be a revision of the primary's log.
+    let state = &edge.context.replica.state().state;
+    let index = table.map_or(0, |table| match state.primary() {
+        Some(_) => state.progress(table).cursor.revision.0,
+        None => state.table_revision(table).0,
+    });
     let headers = parts.headers.iter().filter(|(name, _)| is_passed_on(name));
     let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
     ForwardedResponse { status: parts.status, headers, body, index }

@@ -86,7 +86,7 @@ pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
         return Err(HttpError::BadRequest("Intention ID in URL and payload do not match".into()));
     }
     let view = call.committed_view().await?;
-    let former = expect_of_id(&view, id)?;
+    let former = expect_of_id(&call, &view, id)?;
     view.state().only_in_primary(AN_INTENTION)?;
     draft.check_same(&former.source, &former.destination)?;
     draft.row.legacy_id = Some(id);
@@ -99,7 +99,7 @@ pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
 pub(super) async fn delete(call: Call) -> Result<Response, HttpError> {
     let id = id(&call)?;
     let view = call.committed_view().await?;
-    let Intention { destination, source, .. } = expect_of_id(&view, id)?.clone();
+    let Intention { destination, source, .. } = expect_of_id(&call, &view, id)?.clone();
     call.propose(Command::DeleteIntention { destination, source }).await?;
     call.yes()
 }
@@ -139,8 +139,9 @@ fn verified_with_meta(draft: &mut IntentionDraft, former: Option<&Intention>) ->
     draft.verify(draft.destination.as_deref().unwrap_or_default(), &draft.meta)
 }
 
-fn expect_of_id(view: &View, id: uuid::Uuid) -> Result<&Intention, HttpError> {
+fn expect_of_id<'a>(call: &Call, view: &'a View, id: uuid::Uuid) -> Result<&'a Intention, HttpError> {
     let found = view.state().intentions().of_legacy_id(id);
+    let found = found.filter(|found| call.parameters.covers_namespace(found.destination.namespace()));
     // Who may not write it is not told whether there is one.
     let found =
         found.filter(|found| view.caller.expect(Need::IntentionWrite(&found.destination), view.state()).is_ok());

@@ -237,6 +237,8 @@ pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
         let row = view.state().intentions().of_legacy_id(id).cloned();
         // Who may see neither end is not told whether there is one.
         let row = row.filter(|row| expect_either_end(view, &row.source, &row.destination).is_ok());
+        let is_covered = |end: &Party| call.parameters.covers_namespace(end.namespace());
+        let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
         row.ok_or_else(|| HttpError::NotFound(NOT_FOUND.into()))
     };
     let destination = found(&call.view().await?)?.destination.clone();

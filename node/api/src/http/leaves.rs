@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::{call::Call, error::HttpError, fields::Fields};
+use super::{access::service, call::Call, error::HttpError, fields::Fields};
 
 /// The most leaves of one answer: about 400 KiB.
 const LEAVES_SHOWN_MAX: usize = 1000;
@@ -56,9 +56,15 @@ struct Wanted {
 impl Wanted {
     fn read(call: &Call) -> Result<Self, HttpError> {
         let text = |name: &str| call.parameters.text(name).map(str::to_owned);
+        let explicit = call.parameters.explicit_namespace.as_ref();
+        let within = explicit.cloned().unwrap_or_else(Name::default_namespace);
+        // A malformed name matches no leaf.
+        let service =
+            text("service").map(|text| service("service", &text, &within).map_or(text, |name| name.to_string()));
         Ok(Self {
-            service: text("service"),
-            namespace: text("namespace"),
+            // A service name that includes its namespace takes precedence.
+            namespace: text("namespace").or_else(|| explicit.filter(|_| service.is_none()).map(Name::to_string)),
+            service,
             token: text("accessor"),
             issuer: text("issuer"),
             root: text("root"),

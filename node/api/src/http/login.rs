@@ -8,6 +8,7 @@ mod jwt;
 pub(super) mod keys;
 mod kubernetes;
 pub(super) mod methods;
+pub(super) mod namespace_references;
 mod platform;
 pub(super) mod rules;
 pub(super) mod trial;
@@ -44,6 +45,7 @@ use super::{
     error::HttpError,
     fields::Fields,
     uuids::random_uuid,
+    write_authorization::parse_namespace,
 };
 
 /// The longest `Meta` of a login: it is the rest of the description of its token.
@@ -172,16 +174,24 @@ async fn make_token(
     let tried = tried(call, view, method, &proof.fields).into_iter();
     let mut granted = tried.filter_map(|tried| tried.granted).collect::<Vec<_>>();
     if let Some(role) = role.filter(|_| !granted.is_empty()) {
-        granted = vault::of_role(granted, role)?;
+        granted = vault::of_role(granted, role, view.state())?;
     }
     let Some(first) = granted.first() else { return Err(nothing_given(method, &proof)) };
-    let namespace = Name::parse_namespace(first.namespace()).unwrap_or_else(|_| Name::default_namespace());
+    let namespace = parse_namespace(first.namespace())?;
     if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
         return Err(HttpError::PermissionDenied(format!(
             "the binding rules of the auth method `{name}` give {} and {}, and a token lies in one namespace: let their Selectors choose different \
              logins, or make an auth method for each",
-            first.text(),
-            other.text()
+            first.text(view.state()),
+            other.text(view.state())
+        )));
+    }
+    // `default` is the namespace of the auth method, which is what Consul's clients name here.
+    let requested = call.parameters.explicit_namespace.as_ref().filter(|requested| !requested.is_default());
+    if let Some(requested) = requested.filter(|requested| **requested != namespace) {
+        return Err(HttpError::BadRequest(format!(
+            "the request names the namespace `{requested}`, but the auth method `{name}` puts this login in `{namespace}`; leave the \
+             namespace out, or change the binding rules"
         )));
     }
     let now = call.now();

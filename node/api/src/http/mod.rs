@@ -73,6 +73,7 @@ mod upgrade;
 mod uuids;
 mod vault;
 mod weakly_typed;
+mod write_authorization;
 
 use std::sync::Arc;
 

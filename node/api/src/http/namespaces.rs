@@ -24,6 +24,7 @@ use super::{
     call::{Call, View},
     error::HttpError,
     fields::Fields,
+    login::namespace_references,
     uuids::random_uuid,
 };
 
@@ -41,6 +42,9 @@ struct NamespaceEntry {
     deleted_at: Option<String>,
     create_index: u64,
     modify_index: u64,
+    /// Only in the response to a creation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// What all tokens of a namespace have.
@@ -62,6 +66,7 @@ impl NamespaceEntry {
             deleted_at: None,
             create_index: 1,
             modify_index: 1,
+            warning: None,
         }
     }
 
@@ -80,6 +85,7 @@ impl NamespaceEntry {
             deleted_at: of_namespace.deletion.map(|deletion| deletion.at.to_string()),
             create_index: role.created.0,
             modify_index: role.modified.0,
+            warning: None,
         }
     }
 }
@@ -134,7 +140,12 @@ pub(super) async fn create(call: Call) -> Result<Response, HttpError> {
         modified: Revision::default(),
     };
     let role = draft.into_role(&view, new)?;
-    put(&call, role).await
+    let warning = namespace_references::creation_warning(name.as_str(), view.state())?;
+    let entry = put(&call, role).await?;
+    if let Some(warning) = &warning {
+        log::warn!("{warning}");
+    }
+    Ok(call.json(&NamespaceEntry { warning, ..entry })?.into_response())
 }
 
 /// `PUT /v1/namespace/<name>`
@@ -154,7 +165,7 @@ pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
         return Err(taken(&view, name));
     }
     let role = draft.into_role(&view, former)?;
-    put(&call, role).await
+    Ok(call.json(&put(&call, role).await?)?.into_response())
 }
 
 /// `DELETE /v1/namespace/<name>`
@@ -183,6 +194,9 @@ struct Content {
     policies: usize,
     roles: usize,
     intentions: usize,
+    /// This datacenter's binding rules and auth methods that name the namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    login_references: Vec<String>,
     /// The datacenters that have not confirmed the deletion.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed: Vec<String>,
@@ -205,16 +219,20 @@ pub(super) async fn content(call: Call) -> Result<Response, HttpError> {
         let deletion = deletion.unwrap_or_default();
         let unconfirmed = deletion.unconfirmed.iter().map(Name::to_string).collect();
         let free_at = deletion.free_at.map(|end| end.to_string());
-        Ok(Content { tokens, policies, roles, intentions, unconfirmed, free_at })
+        // Auth methods and binding rules belong to `default`.
+        let may_read = view.caller.expect(Need::AclRead(&Name::default_namespace()), view.state()).is_ok();
+        let login_references =
+            if may_read { namespace_references::to(name.as_str(), view.state())? } else { Vec::new() };
+        Ok(Content { tokens, policies, roles, intentions, login_references, unconfirmed, free_at })
     };
     call.read(WatchKey::Policies, read).await
 }
 
-async fn put(call: &Call, role: Role) -> Result<Response, HttpError> {
+async fn put(call: &Call, role: Role) -> Result<NamespaceEntry, HttpError> {
     let proposed = call.propose(Command::PutRole { expected: role.modified, role: Box::new(role.clone()) }).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let written = applied.state.namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
-    Ok(call.json(&NamespaceEntry::of(&written, &applied.state))?.into_response())
+    Ok(NamespaceEntry::of(&written, &applied.state))
 }
 
 fn name(text: &str) -> Result<Name, HttpError> {
@@ -267,7 +285,7 @@ impl Draft {
         });
         let meta = fields.take("Meta").map(meta).transpose()?;
         fields.refuse_unless_empty("Partition")?;
-        fields.ignore(&["DeletedAt", "CreateIndex", "ModifyIndex"]);
+        fields.ignore(&["DeletedAt", "CreateIndex", "ModifyIndex", "Warning"]);
         fields.finish()?;
         Ok(Self { name: named, description, defaults: defaults.transpose()?, meta })
     }

@@ -119,6 +119,8 @@ pub struct Parameters {
     pub is_passed_on: bool,
     /// The namespace that the request is about; `None`: that of the caller's token. Set once he is admitted.
     pub namespace: Option<Name>,
+    /// The namespace that `?ns=` or `X-Consul-Namespace` names, if any. Unlike `namespace`, it never falls back to the token's.
+    pub explicit_namespace: Option<Name>,
     /// Whether a list is wanted of every namespace that the caller may see.
     pub is_of_every_namespace: bool,
     /// The datacenter that shall answer, if it is another one.
@@ -184,6 +186,7 @@ impl Parameters {
             let named = Name::parse_namespace(&text);
             let bad = |error| HttpError::BadRequest(format!("Invalid query parameter: \"ns\" - {error}"));
             self.namespace = Some(named.map_err(bad)?);
+            self.explicit_namespace.clone_from(&self.namespace);
         }
         Ok(())
     }
@@ -211,6 +214,11 @@ impl Parameters {
             return Err(HttpError::BadRequest(text.into()));
         }
         Ok(self.namespace.as_ref())
+    }
+
+    /// Whether an object in `namespace` is within the request's scope: the request names that namespace, or none.
+    pub fn covers_namespace(&self, namespace: &str) -> bool {
+        namespace == "*" || self.explicit_namespace.as_ref().is_none_or(|named| named.as_str() == namespace)
     }
 
     fn refuse_unoffered(&self) -> Result<(), HttpError> {

@@ -11,6 +11,7 @@ use carrack_host::log;
 use serde::Serialize;
 
 use super::{
+    access,
     call::{Call, View},
     error::HttpError,
     fields::Fields,
@@ -64,8 +65,9 @@ impl Entry {
 /// `GET /v1/carrack/service-names`
 pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
     let read = |view: &View| {
-        let mut entries: Vec<Entry> =
-            view.state().named_services().all().map(|record| Entry::of(record, view.state())).collect();
+        let records = view.state().named_services().all();
+        let records = records.filter(|record| call.parameters.covers_namespace(record.service.namespace()));
+        let mut entries: Vec<Entry> = records.map(|record| Entry::of(record, view.state())).collect();
         entries.retain(|entry| !entry.dns_names.is_empty() || !entry.released.is_empty());
         entries.sort_by(|one, other| one.service.cmp(&other.service));
         Ok(entries)
@@ -82,7 +84,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn read(body: &[u8]) -> Result<Self, HttpError> {
+    fn read(body: &[u8], namespace: &Name) -> Result<Self, HttpError> {
         let mut fields = Fields::of_body("the names", body)?;
         let service = fields.some_text("Service")?;
         let (add, remove) = (dns_names(fields.texts("Add")?)?, dns_names(fields.texts("Remove")?)?);
@@ -90,8 +92,7 @@ impl Wanted {
         fields.finish()?;
         let service =
             service.ok_or_else(|| HttpError::BadRequest("Service is missing: the name of a service".into()))?;
-        let service =
-            Name::parse_service("Service", &service).map_err(|error| HttpError::BadRequest(error.to_string()))?;
+        let service = access::service("Service", &service, namespace)?;
         if add.is_empty() && remove.is_empty() {
             return Err(HttpError::BadRequest("Add and Remove are missing: a list of DNS names in one of them".into()));
         }
@@ -122,7 +123,7 @@ fn dns_names(texts: Vec<String>) -> Result<BTreeSet<DnsName>, HttpError> {
 
 /// `PUT /v1/carrack/service-names`
 pub(super) async fn change(call: Call) -> Result<Response, HttpError> {
-    let wanted = Wanted::read(&call.body)?;
+    let wanted = Wanted::read(&call.body, &call.listed_namespace())?;
     let mut tries = 0;
     loop {
         let view = call.committed_view().await?;

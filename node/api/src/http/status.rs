@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::response::Response;
 use carrack_authority::{
     State,
+    acl::AccessorId,
     issuer::{Issuer, IssuerPhase},
     member::Member,
     root::{Ca, Root},
@@ -27,6 +28,7 @@ use super::{
     error::HttpError,
     federation::{self, SecondaryEntry},
     health,
+    login::namespace_references,
     members::{self, MemberEntry},
     standing::Standing,
     transfers::{self, TransferEntry},
@@ -179,6 +181,8 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     if context.removal().is_some() {
         return problems;
     }
+    problems.extend(privileged_anonymous_token(state));
+    problems.extend(namespace_references::problems(state));
     problems.extend(refused(call, state));
     problems.extend(context.replica.differing());
     problems.extend(context.replica.weakness().map(str::to_owned));
@@ -198,6 +202,23 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     problems.extend(overdue_agents(call));
     problems.extend(troubles.iter().map(|(task, text)| format!("{task}: {text}")));
     problems
+}
+
+/// Reports an anonymous token that lets any client take over the CA, or a namespace.
+fn privileged_anonymous_token(state: &State) -> Option<String> {
+    let accessor = AccessorId::ANONYMOUS;
+    let authorizer = state.authorizer(state.acl().token(accessor, Timestamp::EPOCH)?);
+    let permissions =
+        [("acl:write", authorizer.acl_write_somewhere()), ("operator:write", authorizer.operator_write())];
+    let granted: Vec<&str> =
+        permissions.into_iter().filter_map(|(name, is_granted)| is_granted.then_some(name)).collect();
+    (!granted.is_empty()).then(|| {
+        format!(
+            "the anonymous token has {}, so requests without a token have that permission; inspect it with `carrack acl token read \
+             {accessor}` and remove its policies and roles. If no operator granted this, treat the CA as compromised (see docs/advisories.md)",
+            granted.join(" and ")
+        )
+    })
 }
 
 /// The servers that do not answer this one. Without a leader none can be removed, and the others may need what it has.

@@ -85,7 +85,11 @@ pub(super) const ROWS: &[&str] = &[
 pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
     let default = call.edge.context.default_policy;
     let read = |view: &View| {
-        let all = view.state().flows().all();
+        // Traffic of a deleted namespace must not turn into suggested intentions.
+        let all = view.state().flows().all().filter(|flow| {
+            flow.seen.namespaces().all(|name| view.state().has_namespace(name))
+                && flow.seen.namespaces().any(|name| call.parameters.covers_namespace(name))
+        });
         Ok(all.map(|flow: &Arc<Flow>| Edge::of(flow, view.state(), default)).collect::<Vec<_>>())
     };
     call.read(WatchKey::Flows, read).await

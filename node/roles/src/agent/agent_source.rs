@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_authority::{
-    acl::{AccessorId, Lacks},
+    acl::AccessorId,
     id::Revision,
     key::{Der, KeyKind},
     root::RootPhase,
@@ -65,13 +65,12 @@ impl AgentSource {
         let (secret, rights) = self.followed.of_accessor(token).ok_or_else(gone)?;
         // Each try would be recorded, and none could be used.
         self.followed.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
-        let lacks = Lacks { permission: "service:write", on: service };
-        if !rights.authorizer.service_write(service) {
+        let own = &self.identity;
+        let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
+        if let Err(lacks) = rights.authorizer.may_be(&id.path) {
             return Err(IssueError::PermissionDenied(format!("Permission denied: {}", lacks.of(token))));
         }
         let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(chain_of(error));
-        let own = &self.identity;
-        let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         let key = self.key_maker.make(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
         let signer = self.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
@@ -85,6 +84,11 @@ impl AgentSource {
         request.set_timeout(SIGNED_WITHIN);
         let signed = self.ask(request).await?;
         self.verified(signed, &id, key, signer.public_key().digest())
+    }
+
+    fn is_in_deleted_namespace(&self, service: &Name) -> bool {
+        let is_own = |deleted: &Name| deleted.as_str() == service.namespace();
+        self.followed.bundle().is_some_and(|bundle| bundle.told.deleted_namespaces.iter().any(is_own))
     }
 
     async fn ask(&self, request: Request<SignRequest>) -> Result<SignResponse, IssueError> {
@@ -165,10 +169,14 @@ impl LeafSource for AgentSource {
     fn entitled(&self, token: AccessorId, service: &Name) -> bool {
         let found = self.followed.of_accessor(token);
         found.is_some_and(|(_, rights)| rights.authorizer.service_write(service))
+            && !self.is_in_deleted_namespace(service)
     }
 
     fn standing(&self, leaf: &KeptLeaf) -> RootStanding {
         let Some(bundle) = self.followed.bundle() else { return RootStanding::Gone };
+        if leaf.service().is_some_and(|service| self.is_in_deleted_namespace(service)) {
+            return RootStanding::Gone;
+        }
         let is_revoked = bundle.told.revoked_issuers.find(&leaf.issuer).is_some();
         let root = bundle.roots().iter().find(|known| known.made.id == leaf.root);
         match root.map(|root| root.phase) {

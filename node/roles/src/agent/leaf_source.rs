@@ -83,7 +83,7 @@ pub enum RootStanding {
     Active,
     /// Its root is in the bundle, but leaves are not issued under it any more: the root is not the active one, or the issuer is revoked.
     Leaving,
-    /// Its root has left the bundle, or the issuer is unknown.
+    /// Verifiers refuse the leaf: its root has left the bundle, its issuer is unknown, or its namespace is deleted.
     Gone,
 }
 
@@ -173,10 +173,14 @@ impl LeafSource for DeskSource {
         let Some(token) = applied.state.acl().token(token, self.now()) else { return false };
         !applied.state.is_stale(token, self.now(), self.0.token_staleness_max)
             && applied.state.authorizer(token).service_write(service)
+            && !applied.state.is_namespace_deleted(service.namespace())
     }
 
     fn standing(&self, leaf: &KeptLeaf) -> RootStanding {
         let applied = self.0.replica.state();
+        if leaf.service().is_some_and(|service| applied.state.is_namespace_deleted(service.namespace())) {
+            return RootStanding::Gone;
+        }
         let is_revoked = applied.state.revoked_issuers().find(&leaf.issuer).is_some();
         let root =
             applied.state.issuer(&leaf.issuer).and_then(|issuer| applied.state.roots(Ca::Mesh).find(&issuer.root));

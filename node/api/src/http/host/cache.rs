@@ -80,7 +80,9 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
         call.expect_agent_read().await?;
     }
     let (heard, bundle) = (edge.followed.heard(), edge.followed.bundle());
-    let leaves = edge.leaves.list().into_iter().map(|kept| CachedLeaf {
+    let leaves =
+        edge.leaves.list().into_iter().filter(|kept| call.parameters.covers_namespace(kept.service.namespace()));
+    let leaves = leaves.map(|kept| CachedLeaf {
         service: kept.service.to_string(),
         accessor: kept.token.to_string(),
         serial_number: kept.leaf.serial.to_string(),

@@ -127,6 +127,9 @@ pub fn router(edge: &Arc<HostEdge>) -> axum::Router {
 async fn respond(edge: Arc<HostEdge>, route: Option<&'static Route>, request: Request) -> Response {
     let (method, path) = (request.method().clone(), route.map_or("unknown", |(_, path, _)| path));
     let answered = match route {
+        Some((_, path, _)) if is_for_other_datacenter(&edge, &request) && is_answered_by_servers(path) => {
+            servers::ask(edge, request).await
+        }
         Some(route) => answer(edge, route, request).await,
         None if request.uri().path() == BOOTSTRAP => Err(HttpError::PermissionDenied(
             "the first management token is made on the machine of a server: run `carrack acl bootstrap` there".into(),
@@ -141,6 +144,14 @@ async fn respond(edge: Arc<HostEdge>, route: Option<&'static Route>, request: Re
     });
     answer::add_default_policy(&mut response);
     response
+}
+
+/// Whether `?dc=` names another datacenter. An invalid query counts as local: `enter` reports what is wrong with it.
+fn is_for_other_datacenter(edge: &HostEdge, request: &Request) -> bool {
+    // Skips parsing for the usual request of a proxy.
+    request.uri().query().is_some()
+        && Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())
+            .is_ok_and(|parameters| parameters.other_datacenter.is_some())
 }
 
 async fn answer(edge: Arc<HostEdge>, route: &Route, mut request: Request) -> Result<Response, HttpError> {
@@ -227,12 +238,10 @@ impl HostCall {
         Ok(rights)
     }
 
-    /// The namespace that the request is about: the one that it names, else that of the caller's token.
+    /// Authenticates the caller, and returns the namespace that the request names, or else the token's.
     async fn namespace(&self) -> Result<Name, HttpError> {
-        match self.parameters.single_namespace()? {
-            Some(named) => Ok(named.clone()),
-            None => self.rights().await.map(|rights| rights.namespace.clone()),
-        }
+        let rights = self.rights().await?;
+        Ok(self.parameters.single_namespace()?.unwrap_or(&rights.namespace).clone())
     }
 
     /// Ends when what the caller's token may do is told anew.

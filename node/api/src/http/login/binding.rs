@@ -46,8 +46,12 @@ impl Granted {
     }
 
     /// As people read it.
-    pub(in crate::http) fn text(&self) -> String {
+    pub(in crate::http) fn text(&self, state: &State) -> String {
         match self {
+            // A bare name is ambiguous once there are other namespaces.
+            Self::Service(ServiceIdentity { service, .. }) if state.namespaces().next().is_some() => {
+                format!("the service {}/{}", service.namespace(), service.local())
+            }
             Self::Service(identity) => format!("the service {}", identity.service),
             Self::Node(identity) => format!("the node {}", identity.node),
             Self::Role(_, name) => format!("the role {name}"),
@@ -72,7 +76,11 @@ pub(in crate::http) fn grant(
     }
     let name = interpolated(&rule.name, fields).map_err(|why| format!("its BindName gives no name: {why}"))?;
     let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());
-    let stored = if name.contains('/') { name.clone() } else { join(namespace, &name) };
+    let stored = match name.split_once('/') {
+        Some((DEFAULT_NAMESPACE, local)) if !local.contains('/') => local.to_owned(),
+        Some(_) => name.clone(),
+        None => join(namespace, &name),
+    };
     Ok(Some(match rule.kind {
         // A token that holds here alone is a service here alone.
         BindKind::Service => {
@@ -89,7 +97,7 @@ pub(in crate::http) fn grant(
             let role = role.ok_or_else(|| format!("there is no role named `{}`", Given::new(&name)))?;
             Granted::Role(role.id, stored)
         }
-        BindKind::Policy if stored == GLOBAL_MANAGEMENT => Granted::Policy(PolicyId::GLOBAL_MANAGEMENT, name),
+        BindKind::Policy if stored == GLOBAL_MANAGEMENT => Granted::Policy(PolicyId::GLOBAL_MANAGEMENT, stored),
         BindKind::Policy => {
             let policy = state.acl().policy_of_name(&stored);
             let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Given::new(&name)))?;

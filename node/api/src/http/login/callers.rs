@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::{
     super::{
         access::{Right, Variable},
-        call::{Call, Route},
+        call::{Call, NamespaceUse, Route},
         edge::Edge,
         error::HttpError,
         parameters::Parameters,
@@ -94,6 +94,8 @@ static CALLED: Route = Route {
     body_bytes_max: 0,
     is_forwardable: false,
     table: None,
+    falls_back_to_primary: false,
+    namespace_use: NamespaceUse::Scoped,
     passed_on: None,
     rows: &[],
     is_vaults: false,

@@ -132,7 +132,10 @@ async fn write(call: &Call, expected: Revision, id: Uuid, draft: RuleDraft) -> R
     let method = view.state().logins().method(&rule.method);
     let asks = [&rule.selector, &rule.name].iter().any(|text| text.contains(NAMESPACE));
     let every = method.filter(|method| method.kind == KUBERNETES && !asks).map(|_| EVERY_NAMESPACE.to_owned());
-    let warnings: Vec<String> = every.into_iter().chain(elsewhere(&rule, view.state())).collect();
+    let deleted = rule.namespace().filter(|name| view.state().is_namespace_deleted(name)).map(|name| {
+        format!("the namespace `{name}` is deleted: the rule grants nothing now, and will apply to a new namespace with that name")
+    });
+    let warnings: Vec<String> = every.into_iter().chain(deleted).chain(elsewhere(&rule, view.state())).collect();
     let warning = (!warnings.is_empty()).then(|| warnings.join("; and "));
     let proposed = call.propose(Command::PutBindingRule { expected, rule: Box::new(rule) }).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());

@@ -148,7 +148,7 @@ pub(in crate::http) async fn test(call: Call) -> Result<Response, HttpError> {
     };
     let rules = tried(&call, &view, method, &proof.fields).into_iter().map(|tried| TriedRule {
         id: tried.rule.to_string(),
-        gives: tried.granted.as_ref().map(Granted::text),
+        gives: tried.granted.as_ref().map(|granted| granted.text(view.state())),
         why_not: tried.why_not,
     });
     let rules = rules.collect();

@@ -2,7 +2,7 @@
 //! rules give.
 
 use axum::response::Response;
-use carrack_authority::given::Given;
+use carrack_authority::{State, given::Given};
 use serde::Serialize;
 use serde_json::{Map, json};
 
@@ -82,13 +82,13 @@ pub(in crate::http) async fn login(call: Call) -> Result<Response, HttpError> {
 }
 
 /// What the binding rules give under the name of the role that the login asks for.
-pub(super) fn of_role(granted: Vec<Granted>, role: &str) -> Result<Vec<Granted>, HttpError> {
+pub(super) fn of_role(granted: Vec<Granted>, role: &str, state: &State) -> Result<Vec<Granted>, HttpError> {
     let (fitting, others): (Vec<Granted>, Vec<Granted>) =
         granted.into_iter().partition(|granted| granted.is_called(role));
     if !fitting.is_empty() {
         return Ok(fitting);
     }
-    let given: Vec<String> = others.iter().map(Granted::text).collect();
+    let given: Vec<String> = others.iter().map(|granted| granted.text(state)).collect();
     Err(HttpError::PermissionDenied(format!(
         "the login asks for the role `{}`, and the binding rules give {}: write the name of one of these as `role`",
         Given::new(role),

@@ -1,0 +1,69 @@
+//! Finds the login settings that name a namespace. They refer to it by name, so they would apply to a later namespace with that name.
+
+use carrack_authority::{
+    State,
+    given::Given,
+    login::{AuthMethod, KUBERNETES},
+};
+
+use super::kubernetes;
+use crate::http::error::HttpError;
+
+/// The most references that one message lists.
+const LISTED_MAX: usize = 5;
+
+/// Describes each binding rule and auth method of this datacenter that names `namespace` literally.
+pub(in crate::http) fn to(namespace: &str, state: &State) -> Result<Vec<String>, HttpError> {
+    let rules = state.logins().rules().filter(|rule| rule.namespace() == Some(namespace));
+    let mut found: Vec<String> =
+        rules.map(|rule| format!("binding rule {} (BindName `{}`)", rule.id, Given::new(&rule.name))).collect();
+    for method in state.logins().methods() {
+        if let Some(setting) = setting_that_names(namespace, method)? {
+            found.push(format!("auth method `{}` ({setting})", method.name));
+        }
+    }
+    Ok(found)
+}
+
+fn setting_that_names(namespace: &str, method: &AuthMethod) -> Result<Option<&'static str>, HttpError> {
+    if method.namespace_rules.iter().any(|rule| rule.namespace == namespace) {
+        return Ok(Some("NamespaceRules"));
+    }
+    if method.kind != KUBERNETES {
+        return Ok(None);
+    }
+    let is_named = kubernetes::stored(method)?.namespace_overrides.values().any(|name| name == namespace);
+    Ok(is_named.then_some("ConsulNamespaceOverrides"))
+}
+
+/// The warning for a namespace that has just been created, if older login settings name it.
+pub(in crate::http) fn creation_warning(namespace: &str, state: &State) -> Result<Option<String>, HttpError> {
+    Ok(summary(&to(namespace, state)?).map(|references| {
+        format!(
+            "these login settings existed before the namespace `{namespace}` and now grant access to it: {references}; if they were meant \
+             for an earlier namespace with this name, change or delete them"
+        )
+    }))
+}
+
+/// One problem for each deleted namespace that login settings still name.
+pub(in crate::http) fn problems(state: &State) -> Vec<String> {
+    let problem = |namespace: &str| {
+        match to(namespace, state) {
+        Ok(references) => summary(&references).map(|references| {
+            format!(
+                "the namespace `{namespace}` is deleted, but these login settings name it and would apply to a new namespace with that name: \
+                 {references}; change or delete them"
+            )
+        }),
+        Err(error) => Some(format!("cannot check which login settings name the deleted namespace `{namespace}`: {error}")),
+    }
+    };
+    state.deleted_namespaces().filter_map(problem).collect()
+}
+
+fn summary(references: &[String]) -> Option<String> {
+    let (listed, rest) = references.split_at(references.len().min(LISTED_MAX));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    (!listed.is_empty()).then(|| format!("{}{more}", listed.join(", ")))
+}

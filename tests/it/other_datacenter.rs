@@ -1,0 +1,63 @@
+//! `?dc=` as in Consul: any server or agent sends the request to the named datacenter, which forwards global writes to the primary.
+
+use std::time::Duration;
+
+use carrack_tests::{cluster::Cluster, http::Http, wait, wan::Wan};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::agent::agent;
+
+#[track_caller]
+fn send(client: &Http, method: &str, path: &str, body: &Value, status: u16) -> Value {
+    let response = client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("a response");
+    assert_eq!(response.status, status, "{method} {path}: {}", response.body);
+    serde_json::from_str(&response.body).unwrap_or(Value::String(response.body))
+}
+
+#[test]
+fn a_request_for_a_secondary_reaches_it_and_global_writes_go_on_to_the_primary() {
+    let wan = Wan::new(Duration::ZERO);
+    let primary = Cluster::form_primary(1, &wan);
+    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let dc1 = primary.any().client().with_token(&primary.token);
+    let dc2 = secondary.any().client().with_token(&primary.token);
+    wait::until("dc1 to reach dc2", || dc1.read("/v1/acl/policies?dc=dc2"));
+
+    let operator = json!({ "Name": "operator", "Rules": "operator = \"write\"" });
+    send(&dc1, "PUT", "/v1/acl/policy?dc=dc2", &operator, 200);
+    let token = send(&dc1, "PUT", "/v1/acl/token?dc=dc2", &json!({}), 200);
+    let intention = "/v1/connect/intentions/exact?source=a&destination=b";
+    send(&dc1, "PUT", &format!("{intention}&dc=dc2"), &json!({ "Action": "allow" }), 200);
+    let token = format!("/v1/acl/token/{}", token["AccessorID"].as_str().expect("an accessor"));
+    for path in ["/v1/acl/policy/name/operator", &token, intention] {
+        send(&dc1, "GET", path, &Value::Null, 200);
+        wait::until("dc2 to replicate the write", || dc2.read(path));
+    }
+    let plan = send(&dc1, "GET", "/v1/carrack/ca/rotation", &Value::Null, 200);
+    assert_eq!(send(&dc1, "GET", "/v1/carrack/ca/rotation?dc=dc2", &Value::Null, 200), plan);
+
+    let directory = TempDir::new().expect("a temporary directory");
+    let agent = agent(&primary, "n1", &directory);
+    let roots = send(&agent.client(), "GET", "/v1/connect/ca/roots?dc=dc2", &Value::Null, 200);
+    assert_eq!(roots, send(&dc2, "GET", "/v1/connect/ca/roots", &Value::Null, 200));
+    send(&agent.client(), "GET", "/v1/connect/ca/roots?dc=dc9", &Value::Null, 500);
+
+    // The token is checked before the body is parsed, also where the receiving server inspects the body before it forwards it.
+    let local = |policies: Value| {
+        let made = send(&dc1, "PUT", "/v1/acl/token", &json!({ "Local": true, "Policies": policies }), 200);
+        secondary.any().client().with_token(made["SecretID"].as_str().expect("a secret"))
+    };
+    let (weak, operator) = (local(json!([])), local(json!([{ "Name": "operator" }])));
+    let unknown = secondary.any().client().with_token("99999999-8888-7777-6666-555555555555");
+    let malformed = json!(["not an object"]);
+    for path in ["/v1/connect/ca/configuration?dc=dc1", "/v1/carrack/ca/root-request?dc=dc1"] {
+        for client in [&secondary.any().client(), &unknown, &weak] {
+            send(client, "PUT", path, &malformed, 403);
+        }
+        send(&operator, "PUT", path, &malformed, 400);
+    }
+    let configuration = json!({ "Provider": "consul", "Config": { "LeafCertTTL": "48h" } });
+    send(&operator, "PUT", "/v1/connect/ca/configuration?dc=dc1", &configuration, 200);
+    send(&agent.client(), "POST", "/v1/agent/connect/authorize?ns=default", &malformed, 403);
+}
