@@ -23,6 +23,7 @@ mod log_matching;
 mod log_time_monotonic;
 mod login_is_reviewed;
 mod monotonic;
+pub mod namespace_is_contained;
 mod no_issue_after_delete;
 mod no_queue_grows;
 mod no_reissue_storm;
@@ -153,6 +154,7 @@ impl Datacenter {
             Box::new(every_voter_can_unseal::EveryVoterCanUnseal::default()),
             Box::new(stolen_keys_are_given_up::StolenKeysAreGivenUp::default()),
             Box::new(login_is_reviewed::LoginIsReviewed),
+            Box::new(namespace_is_contained::NamespaceIsContained),
             Box::new(dns_names_are_own::DnsNamesAreOwn::default()),
             Box::new(no_reissue_storm::NoReissueStorm::default()),
             Box::new(deny_takes_effect::DenyTakesEffect::default()),

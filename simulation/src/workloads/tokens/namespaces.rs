@@ -1,6 +1,7 @@
 //! Two teams with a `web` each: nobody gets the other's, and from a namespace's deletion on nobody gets any in it, as
 //! `no_issue_after_delete` has it.
 
+use carrack_authority::acl::AccessorId;
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -11,7 +12,10 @@ use super::{
 };
 use crate::{
     client::Client,
-    invariants::seen::{Seen, Told},
+    invariants::{
+        namespace_is_contained::WRITTEN_BY,
+        seen::{Seen, Told},
+    },
     marks::Mark,
 };
 
@@ -36,6 +40,9 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
         hold(worker, holder, &token);
         ask(worker, holder, &format!("{other}/web")).await;
     }
+    if is_made {
+        write_as_administrator(worker, &own, &other).await;
+    }
     let web = json!({ "Namespace": own, "ServiceIdentities": [{ "ServiceName": "web" }] });
     if is_made && let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(web)).await {
         hold(worker, holder, &token);
@@ -48,6 +55,26 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
         ask(worker, holder, &format!("{own}/web")).await;
     }
     sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
+}
+
+/// Creates an administrator of `own`, who then tries to write tokens in that namespace, in `other` and in `default`, including the anonymous
+/// token. `namespace_is_contained` checks which of these writes commit.
+async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
+    let policy = json!({ "Namespace": own, "Name": "administrators", "Rules": "acl = \"write\"" });
+    write(worker, "PUT", "/v1/acl/policy", Some(policy)).await;
+    let token = json!({ "Namespace": own, "Policies": [{ "Name": "administrators" }] });
+    let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await else { return };
+    let secret = token["SecretID"].as_str().unwrap_or_default();
+    worker.shared.saw(Seen::Told(Told::secret("the token of a namespace's administrator", secret)));
+    worker.client.set_token(Some(secret.to_owned()));
+    let description = format!("{WRITTEN_BY}{own}");
+    for namespace in [own, other, "default"] {
+        let token = json!({ "Namespace": namespace, "Description": description });
+        write(worker, "PUT", "/v1/acl/token", Some(token)).await;
+    }
+    let anonymous = format!("/v1/acl/token/{}", AccessorId::ANONYMOUS);
+    write(worker, "PUT", &anonymous, Some(json!({ "Description": description }))).await;
+    worker.client.set_token(worker.shared.operator_token());
 }
 
 fn hold(worker: &Worker, holder: &mut Client, token: &Value) {
