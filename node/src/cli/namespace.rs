@@ -207,22 +207,29 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 
 async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let content = content(name, client).await?;
-    for reference in &content.login_references {
-        output.note(&format!("{reference} names the namespace `{name}`"));
-    }
     if !is_forced && !content.is_empty() {
+        for reference in &content.login_references {
+            output.note(&format!("{reference} names the namespace `{name}`"));
+        }
         let what = format!("the namespace `{name}` has {} in it, which go with it", content.text());
         return Err(CliError::usage(what, "add --force to delete all of it"));
     }
     client.delete(&route(name)).await?;
     if !content.login_references.is_empty() {
-        output.note("binding rules are deleted with the namespace from feature level 3; `carrack status` reports the settings that remain");
+        let remaining = self::content(name, client).await?.login_references;
+        for reference in &content.login_references {
+            output.note(&if remaining.contains(reference) {
+                format!("{reference} still names `{name}`, and would apply to a new namespace with that name: change or delete it")
+            } else {
+                format!("{reference} was deleted with the namespace")
+            });
+        }
     }
     if output.format() == Format::Json {
         return output.json(&json!({ "Deleted": name }));
     }
     output.line(&format!(
-        "The namespace `{name}` is deleted, with {}. Its identities reach nobody from now on; `carrack namespace read {name}` says when \
+        "The namespace `{name}` is deleted, with {}. Authorization now denies its identities; `carrack namespace read {name}` says when \
          its name is free again.",
         content.text()
     ))
