@@ -15,8 +15,8 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
-/// What one connection has read so far.
-pub(super) struct Authority {
+/// Rewrites `:authority` in the bytes that one connection receives. Public for the `hpack` fuzz target.
+pub struct Authority {
     preface: usize,
     header: Vec<u8>,
     /// What is left of the present frame.
@@ -34,14 +34,20 @@ struct Block {
     padding: usize,
 }
 
+impl Default for Authority {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Authority {
     pub(super) fn new() -> Self {
         let header = Vec::with_capacity(FRAME_HEADER_BYTES);
         Self { preface: PREFACE_BYTES, header, left: 0, block: None, fields: Fields::default() }
     }
 
-    /// Reads on, and mends what has come.
-    pub(super) fn read(&mut self, mut bytes: &mut [u8]) {
+    /// Rewrites the next bytes of the connection in place.
+    pub fn read(&mut self, mut bytes: &mut [u8]) {
         while !bytes.is_empty() {
             let count = if self.preface > 0 {
                 let count = self.preface.min(bytes.len());

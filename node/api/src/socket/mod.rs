@@ -1,7 +1,7 @@
 //! The agent's socket: programs of its host get their identity there without a token or a file, by SPIFFE's Workload API and by Envoy's
 //! discovery of secrets, and Envoy asks there who may connect. The kernel says who calls; binding rules say what he is.
 
-mod authority;
+pub mod authority;
 mod authorization;
 pub mod callers;
 mod changes;
