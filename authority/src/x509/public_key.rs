@@ -1,5 +1,7 @@
 //! Reads public keys by an allow-list, before anything is computed with them (Go's CVE-2023-29409: size before signature).
 
+pub mod external;
+
 use rustls_pki_types::{AlgorithmIdentifier, alg_id};
 use sha2::{Digest as _, Sha256};
 
