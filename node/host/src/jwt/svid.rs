@@ -9,21 +9,27 @@ use carrack_authority::{
     time::Timestamp,
     x509::signature::ecdsa_numbers,
 };
-use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header, jwk::Jwk};
 use serde_json::{Map, Value, json};
 
-use super::{TOKEN_BYTES_MAX, jwk};
+use super::{
+    TOKEN_BYTES_MAX,
+    algorithm::Algorithm,
+    jwk,
+    key_set::{KeySet, SignatureError},
+    token::UnverifiedToken,
+};
 
 /// Those that SPIFFE allows.
-const ALGORITHMS: [Algorithm; 8] = [
-    Algorithm::RS256,
-    Algorithm::RS384,
-    Algorithm::RS512,
-    Algorithm::ES256,
-    Algorithm::ES384,
-    Algorithm::PS256,
-    Algorithm::PS384,
-    Algorithm::PS512,
+const ALGORITHMS: [Algorithm; 9] = [
+    Algorithm::Rs256,
+    Algorithm::Rs384,
+    Algorithm::Rs512,
+    Algorithm::Es256,
+    Algorithm::Es384,
+    Algorithm::Es512,
+    Algorithm::Ps256,
+    Algorithm::Ps384,
+    Algorithm::Ps512,
 ];
 /// How far the clocks of two hosts may be apart.
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
@@ -81,8 +87,9 @@ pub fn trust_domain(token: &str) -> Result<String, String> {
 
 /// The key in a set that a token names.
 pub fn key_of<'a>(token: &str, keys: &'a [Value]) -> Option<&'a Value> {
-    let id = decode_header(token).ok()?.kid?;
-    keys.iter().find(|key| key["kid"] == id.as_str())
+    let token = UnverifiedToken::parse(token).ok()?;
+    let id = token.key_id()?;
+    keys.iter().find(|key| key["kid"] == id)
 }
 
 /// The SPIFFE id and the claims of a token that was signed by this key for this audience.
@@ -92,40 +99,34 @@ pub fn verify(
     audience: &str,
     now: Timestamp,
 ) -> Result<(String, Map<String, Value>), String> {
-    let header = decode_header(token).map_err(|_| "it is no JWT")?;
-    if !ALGORITHMS.contains(&header.alg) {
-        return Err(format!("SPIFFE does not allow its algorithm {:?}", header.alg));
-    }
-    if !matches!(header.typ.as_deref(), None | Some("JWT" | "JOSE")) {
+    let token = UnverifiedToken::parse(token).map_err(|error| format!("it is not a JWT: {error}"))?;
+    let signed = token.check(&ALGORITHMS).map_err(|error| error.to_string())?;
+    let kind = token.header("typ");
+    if !(kind.is_null() || kind == "JWT" || kind == "JOSE") {
         return Err("its `typ` is neither JWT nor JOSE".into());
     }
-    let jwk: Jwk = serde_json::from_value(key.clone()).map_err(|error| format!("its key cannot be read: {error}"))?;
-    let decoding = DecodingKey::from_jwk(&jwk).map_err(|error| format!("its key cannot be used: {error}"))?;
-    let mut validation = Validation::new(header.alg);
-    validation.required_spec_claims.clear();
-    // Times and audiences are looked at below: by this host's clock, which tests set.
-    (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
-    let claims = decode::<Map<String, Value>>(token, &decoding, &validation);
-    let claims = claims.map_err(|_| "its signature is not by the key that it names")?.claims;
-    let time = |name: &str| {
-        let seconds = claims.get(name)?.as_f64().filter(|seconds| *seconds >= 0.0)?;
-        Duration::try_from_secs_f64(seconds).ok().map(|since| Timestamp::EPOCH.plus(since))
-    };
-    let ends = time("exp").ok_or("it has no `exp`")?;
-    if now > ends.plus(CLOCK_SKEW) {
-        return Err(format!("it has expired at {ends}, and it is {now}"));
+    let mut keys = KeySet::default();
+    keys.add_jwk(key).map_err(|error| error.to_string())?;
+    let payload = keys.verify(&signed).map_err(|error| match error {
+        SignatureError::Invalid | SignatureError::UnknownKey(_) => {
+            "its signature is not by the key that it names".into()
+        }
+        other => other.to_string(),
+    })?;
+    let claims = payload.claims().map_err(|error| error.to_string())?;
+    let expires_at = claims.expires_at.ok_or("it has no `exp`")?;
+    if now > expires_at.plus(CLOCK_SKEW) {
+        return Err(format!("it has expired at {expires_at}, and it is {now}"));
     }
-    if let Some(begins) = time("nbf").filter(|begins| now.plus(CLOCK_SKEW) < *begins) {
-        return Err(format!("it is not valid before {begins}, and it is {now}"));
+    if let Some(valid_from) = claims.not_before.filter(|valid_from| now.plus(CLOCK_SKEW) < *valid_from) {
+        return Err(format!("it is not valid before {valid_from}, and it is {now}"));
     }
-    let is_for = match claims.get("aud") {
-        Some(Value::String(one)) => one == audience,
-        Some(Value::Array(all)) => all.iter().any(|one| one == audience),
-        _ => return Err("it has no `aud`".into()),
-    };
-    if !is_for {
+    if claims.audiences.is_empty() {
+        return Err("it has no `aud`".into());
+    }
+    if !claims.audiences.iter().any(|one| one == audience) {
         return Err("it is for another audience".into());
     }
-    let subject = claims.get("sub").and_then(Value::as_str).ok_or("it has no `sub`")?.to_owned();
-    Ok((subject, claims))
+    let subject = claims.all.get("sub").and_then(Value::as_str).ok_or("it has no `sub`")?.to_owned();
+    Ok((subject, claims.all))
 }

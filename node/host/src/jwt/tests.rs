@@ -46,6 +46,11 @@ fn a_token_of_each_kind_of_key_is_verified_by_its_key_in_the_bundle() {
         assert_eq!(trust_domain(&token).unwrap(), "example.org");
         let of_open_id = jwk::of_open_id(signer.public_key());
         assert!(verify(&token, &of_open_id, "a", NOW).is_ok(), "{kind}");
+
+        let key = jsonwebtoken::DecodingKey::from_jwk(&serde_json::from_value(of_open_id).unwrap()).unwrap();
+        let (input, signature) = token.rsplit_once('.').unwrap();
+        let algorithm = jsonwebtoken::decode_header(&token).unwrap().alg;
+        assert!(jsonwebtoken::crypto::verify(signature, input.as_bytes(), &key, algorithm).unwrap(), "{kind}");
     }
 }
 

@@ -60,7 +60,9 @@ pub fn expect_public(text: &str) -> Result<(), NotPublic> {
 pub(crate) fn expect_public_set(set: &Value) -> Result<(), NotPublic> {
     let keys = set["keys"].as_array().map_or(std::slice::from_ref(set), Vec::as_slice);
     for (place, key) in keys.iter().enumerate() {
-        if let Some(member) = PRIVATE_MEMBERS.into_iter().find(|member| key.get(member).is_some()) {
+        // Some serializers write the private members of a public key as null or as an empty array.
+        let is_set = |value: &Value| !value.is_null() && !value.as_array().is_some_and(Vec::is_empty);
+        if let Some(member) = PRIVATE_MEMBERS.into_iter().find(|member| is_set(&key[member])) {
             return Err(NotPublic::Member { place, member });
         }
     }

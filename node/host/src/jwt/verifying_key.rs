@@ -1,0 +1,183 @@
+//! One public key that verifies JWT signatures, parsed from a JWK (RFC 7517) or a PEM block.
+
+use aws_lc_rs::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use base64::{
+    Engine, alphabet,
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+};
+use carrack_authority::x509::{
+    DerError,
+    pem::{CERTIFICATE, same_as},
+    public_key::external::ExternalKey,
+};
+use serde_json::Value;
+
+use super::{algorithm::Algorithm, printable, token::SignedToken};
+
+/// 2048 to 8192 bits: the minimum of RFC 7518 section 3.3 and the maximum of aws-lc-rs.
+const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
+
+/// The reason why a key cannot verify signatures.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyError {
+    /// The key's owner has restricted it to another purpose, such as encryption.
+    #[error("its `{0}` does not permit signature verification")]
+    OtherPurpose(&'static str),
+    /// The key is well-formed, but its type, size or algorithm is not supported.
+    #[error("{0} is not supported")]
+    Unsupported(String),
+    /// The named JWK member is invalid.
+    #[error("its `{0}` is missing or malformed")]
+    Member(&'static str),
+    /// The PEM block is invalid.
+    #[error("expected a complete PUBLIC KEY, RSA PUBLIC KEY or CERTIFICATE block with valid base64")]
+    Pem,
+    /// The DER inside the PEM block or in `x5c` is invalid.
+    #[error("its DER encoding is invalid: {0}")]
+    Der(#[from] DerError),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct VerifyingKey {
+    key: ExternalKey,
+    /// The algorithms that fit the key type, narrowed to the JWK's `alg` if it has one.
+    pub(super) algorithms: Vec<Algorithm>,
+}
+
+impl VerifyingKey {
+    fn new(key: ExternalKey) -> Result<Self, KeyError> {
+        use Algorithm::{EdDsa, Es256, Es384, Es512, Ps256, Ps384, Ps512, Rs256, Rs384, Rs512};
+        let algorithms = match &key {
+            ExternalKey::Rsa { modulus, .. } if !RSA_MODULUS_BYTES.contains(&modulus.len()) => {
+                let bits = modulus.len() * 8;
+                return Err(KeyError::Unsupported(format!("an RSA key of {bits} bits (expected 2048 to 8192)")));
+            }
+            ExternalKey::Rsa { .. } => vec![Rs256, Rs384, Rs512, Ps256, Ps384, Ps512],
+            ExternalKey::P256(_) => vec![Es256],
+            ExternalKey::P384(_) => vec![Es384],
+            ExternalKey::P521(_) => vec![Es512],
+            ExternalKey::Ed25519(_) => vec![EdDsa],
+            ExternalKey::Other(name) => return Err(KeyError::Unsupported(format!("the key type {}", printable(name)))),
+        };
+        Ok(Self { key, algorithms })
+    }
+
+    /// Parses one block. Unlike `x509::pem`, this accepts RFC 1421 headers and blocks on a single line, which stored auth methods may have.
+    pub(super) fn from_pem(block: &str) -> Result<Self, KeyError> {
+        let parts = block.strip_prefix("-----BEGIN ").and_then(|rest| rest.split_once("-----"));
+        let (label, rest) = parts.ok_or(KeyError::Pem)?;
+        let (body, _) = rest.split_once("-----END ").ok_or(KeyError::Pem)?;
+        let body: String = body.lines().filter(|line| !line.contains(':')).collect();
+        let der = decode_base64(&body).ok_or(KeyError::Pem)?;
+        Self::new(match label {
+            // Some tools put either encoding under either label.
+            "PUBLIC KEY" => {
+                ExternalKey::from_spki(&der).or_else(|error| ExternalKey::from_pkcs1(&der).or(Err(error)))?
+            }
+            "RSA PUBLIC KEY" => {
+                ExternalKey::from_pkcs1(&der).or_else(|error| ExternalKey::from_spki(&der).or(Err(error)))?
+            }
+            label if same_as(label, CERTIFICATE) => ExternalKey::from_certificate(&der)?,
+            _ => return Err(KeyError::Pem),
+        })
+    }
+
+    pub(super) fn from_jwk(jwk: &Value) -> Result<Self, KeyError> {
+        string_member(jwk, "kid")?;
+        // SPIFFE bundles mark their signature keys with `jwt-svid`.
+        if !matches!(string_member(jwk, "use")?, None | Some("sig" | "jwt-svid")) {
+            return Err(KeyError::OtherPurpose("use"));
+        }
+        match &jwk["key_ops"] {
+            Value::Null => {}
+            Value::Array(operations) if operations.is_empty() || operations.iter().any(|name| name == "verify") => {}
+            Value::Array(_) => return Err(KeyError::OtherPurpose("key_ops")),
+            _ => return Err(KeyError::Member("key_ops")),
+        }
+        let mut key = Self::new(jwk_components(jwk)?)?;
+        if let Some(name) = string_member(jwk, "alg")? {
+            key.algorithms.retain(|algorithm| Algorithm::from_name(name) == Some(*algorithm));
+            if key.algorithms.is_empty() {
+                return Err(KeyError::Unsupported(format!("signing with this key type and `alg` {}", printable(name))));
+            }
+        }
+        Ok(key)
+    }
+
+    pub(super) fn verifies(&self, token: &SignedToken<'_>) -> bool {
+        let (message, signature) = (token.signing_input, token.signature.as_slice());
+        let curve = |algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
+            UnparsedPublicKey::new(algorithm, point).verify(message, signature).is_ok()
+        };
+        match (&self.key, token.algorithm) {
+            (ExternalKey::P256(point), Algorithm::Es256) => curve(&signature::ECDSA_P256_SHA256_FIXED, point),
+            (ExternalKey::P384(point), Algorithm::Es384) => curve(&signature::ECDSA_P384_SHA384_FIXED, point),
+            (ExternalKey::P521(point), Algorithm::Es512) => curve(&signature::ECDSA_P521_SHA512_FIXED, point),
+            (ExternalKey::Ed25519(point), Algorithm::EdDsa) => curve(&signature::ED25519, point),
+            (ExternalKey::Rsa { modulus, exponent }, algorithm) => {
+                let parameters = match algorithm {
+                    Algorithm::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
+                    Algorithm::Rs384 => &signature::RSA_PKCS1_2048_8192_SHA384,
+                    Algorithm::Rs512 => &signature::RSA_PKCS1_2048_8192_SHA512,
+                    Algorithm::Ps256 => &signature::RSA_PSS_2048_8192_SHA256,
+                    Algorithm::Ps384 => &signature::RSA_PSS_2048_8192_SHA384,
+                    Algorithm::Ps512 => &signature::RSA_PSS_2048_8192_SHA512,
+                    Algorithm::Es256 | Algorithm::Es384 | Algorithm::Es512 | Algorithm::EdDsa => return false,
+                };
+                RsaPublicKeyComponents { n: modulus, e: exponent }.verify(parameters, message, signature).is_ok()
+            }
+            _ => false,
+        }
+    }
+}
+
+fn jwk_components(jwk: &Value) -> Result<ExternalKey, KeyError> {
+    let has_components = string_member(jwk, "n")?.or(string_member(jwk, "x")?).is_some();
+    if !has_components && let Some(certificate) = jwk["x5c"].get(0) {
+        let der = certificate.as_str().and_then(decode_base64).ok_or(KeyError::Member("x5c"))?;
+        return Ok(ExternalKey::from_certificate(&der)?);
+    }
+    let point = |size| Ok::<_, KeyError>([vec![4], coordinate(jwk, "x", size)?, coordinate(jwk, "y", size)?].concat());
+    Ok(match (string_member(jwk, "kty")?.ok_or(KeyError::Member("kty"))?, string_member(jwk, "crv")?) {
+        ("RSA", _) => ExternalKey::Rsa { modulus: integer(jwk, "n")?, exponent: integer(jwk, "e")? },
+        ("EC", Some("P-256")) => ExternalKey::P256(point(32)?),
+        ("EC", Some("P-384")) => ExternalKey::P384(point(48)?),
+        ("EC", Some("P-521")) => ExternalKey::P521(point(66)?),
+        ("OKP", Some("Ed25519")) => ExternalKey::Ed25519(coordinate(jwk, "x", 32)?),
+        ("EC" | "OKP", None) => return Err(KeyError::Member("crv")),
+        (_, Some(name)) | (name, None) => ExternalKey::Other(name.into()),
+    })
+}
+
+/// Null and the empty string count as absent: some serializers write every member.
+fn string_member<'a>(jwk: &'a Value, name: &'static str) -> Result<Option<&'a str>, KeyError> {
+    match &jwk[name] {
+        Value::Null => Ok(None),
+        Value::String(text) => Ok(Some(text.as_str()).filter(|text| !text.is_empty())),
+        _ => Err(KeyError::Member(name)),
+    }
+}
+
+/// Strips leading zeros, which some libraries add as a sign byte (RFC 7518 section 6.3.1.1).
+fn integer(jwk: &Value, name: &'static str) -> Result<Vec<u8>, KeyError> {
+    let bytes = string_member(jwk, name)?.and_then(decode_base64).ok_or(KeyError::Member(name))?;
+    Ok(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+}
+
+/// Pads to the size of the curve, because some libraries drop the leading zeros of a coordinate.
+fn coordinate(jwk: &Value, name: &'static str, size: usize) -> Result<Vec<u8>, KeyError> {
+    let bytes = integer(jwk, name)?;
+    let padding = size.checked_sub(bytes.len()).ok_or(KeyError::Member(name))?;
+    Ok([vec![0; padding], bytes].concat())
+}
+
+/// Accepts both base64 alphabets, with or without padding and white space.
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    BASE64.decode(text.split_whitespace().collect::<String>().replace('-', "+").replace('_', "/")).ok()
+}
