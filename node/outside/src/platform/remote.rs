@@ -4,8 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::x509::pem;
 use carrack_raft::error_chain::chain_of;
-use reqwest::redirect::Policy;
+use reqwest::{Url, redirect::Policy};
 use rustls_pki_types::CertificateDer;
+
+/// The maximum number of redirects that one request follows.
+const REDIRECTS_MAX: usize = 10;
 
 /// A URL, and the CA of its server if the system's are not to count.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,9 +20,8 @@ pub struct Remote {
 impl Remote {
     /// What came over plain HTTP from another machine could be anybody's.
     pub fn check(&self) -> Result<(), String> {
-        let url = reqwest::Url::parse(&self.url).map_err(|error| format!("the URL is refused: {error}"))?;
-        let is_here = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
-        if url.scheme() != "https" && !(url.scheme() == "http" && is_here) {
+        let url = Url::parse(&self.url).map_err(|error| format!("the URL is refused: {error}"))?;
+        if url.scheme() != "https" && !is_loopback_http(&url) {
             return Err("the URL must begin with https://".into());
         }
         self.roots().map(drop)
@@ -39,8 +41,21 @@ impl Remote {
 
     /// A client that keeps its connections, follows no redirect, and gives up on a request after `within`.
     pub fn client(&self, within: Duration) -> Result<reqwest::Client, String> {
+        self.build_client(within, Policy::none())
+    }
+
+    /// A client for public documents such as key sets. It follows redirects, so it must never send a bearer token.
+    pub fn redirecting_client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
+        let policy = Policy::custom(|attempt| match check_redirect(attempt.previous(), attempt.url()) {
+            Ok(()) => attempt.follow(),
+            Err(reason) => attempt.error(reason),
+        });
+        self.build_client(timeout, policy)
+    }
+
+    fn build_client(&self, timeout: Duration, redirects: Policy) -> Result<reqwest::Client, String> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        let builder = reqwest::Client::builder().redirect(Policy::none()).timeout(within);
+        let builder = reqwest::Client::builder().redirect(redirects).referer(false).timeout(timeout);
         let builder = match self.roots()? {
             Some(roots) => {
                 let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider));
@@ -54,6 +69,22 @@ impl Remote {
             }
         };
         builder.build().map_err(|error| chain_of(&error))
+    }
+}
+
+fn is_loopback_http(url: &Url) -> bool {
+    url.scheme() == "http" && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
+}
+
+/// `previous` starts with the original URL. Plain HTTP is allowed only while every URL in the chain is HTTP on loopback.
+fn check_redirect(previous: &[Url], target: &Url) -> Result<(), String> {
+    if previous.len() > REDIRECTS_MAX {
+        return Err(format!("the server sent more than {REDIRECTS_MAX} redirects"));
+    }
+    if target.scheme() == "https" || previous.iter().chain([target]).all(is_loopback_http) {
+        Ok(())
+    } else {
+        Err("the server redirected to a URL that does not use HTTPS".into())
     }
 }
 
@@ -72,4 +103,25 @@ pub async fn body_of(mut answer: reqwest::Response, bytes_max: usize) -> Result<
         }
     }
     Ok(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirects_never_downgrade_to_http() {
+        for (from, to, is_followed) in [
+            ("https://a.example", "https://b.example", true),
+            ("http://localhost", "https://b.example", true),
+            ("http://localhost", "http://127.0.0.1:8080", true),
+            ("https://a.example", "http://a.example", false),
+            ("https://a.example", "http://127.0.0.1", false),
+            ("https://localhost", "http://localhost", false),
+            ("http://localhost", "http://b.example", false),
+        ] {
+            let result = check_redirect(&[from.parse().unwrap()], &to.parse().unwrap());
+            assert_eq!(result.is_ok(), is_followed, "{from} to {to}");
+        }
+    }
 }
