@@ -38,8 +38,12 @@ impl Platform {
             "sub": format!("system:serviceaccount:{namespace}:{account}"),
             "kubernetes.io": { "namespace": namespace, "serviceaccount": { "name": account } },
         });
+        self.sign(id, &claims)
+    }
+
+    fn sign(&self, id: &str, claims: &Value) -> String {
         let header = Header { kid: Some(id.into()), ..Header::new(Algorithm::ES256) };
-        encode(&header, &claims, &EncodingKey::from_ec_pem(self.key.serialize_pem().as_bytes()).unwrap()).unwrap()
+        encode(&header, claims, &EncodingKey::from_ec_pem(self.key.serialize_pem().as_bytes()).unwrap()).unwrap()
     }
 
     /// Serves its key set on loopback.
@@ -47,7 +51,11 @@ impl Platform {
         let keys = self.key_set(id).to_string();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let router = Router::new().route("/openid/v1/jwks", get(move || async move { keys }));
+        let document =
+            json!({ "issuer": format!("http://{address}"), "jwks_uri": format!("http://{address}/openid/v1/jwks") });
+        let router = Router::new()
+            .route("/openid/v1/jwks", get(keys))
+            .route("/.well-known/openid-configuration", get(document.to_string()));
         tokio::spawn(async move { axum::serve(listener, router).await });
         format!("http://{address}/openid/v1/jwks")
     }
@@ -163,8 +171,8 @@ async fn what_the_platform_has_not_signed_for_this_datacenter_now_is_refused() {
     let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
     let shared = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256","kid":"k1"}"#);
     for (token, status, why) in [
-        (stranger.token("k1", "shop", "web", 600), 403, "its signature is by none of the keys"),
-        (stranger.token("k2", "shop", "web", 600), 403, "its signature is by none of the keys"),
+        (stranger.token("k1", "shop", "web", 600), 403, "its signature is invalid"),
+        (stranger.token("k2", "shop", "web", 600), 403, "its key ID (kid) `k2` is not in the key set"),
         (platform.token("k1", "shop", "web", -3600), 403, "it has expired at"),
         (format!("{none}.{}.", parts[1]), 400, "is no JWT"),
         (format!("{shared}.{}.{signature}", parts[1]), 403, "it is signed by HS256"),
@@ -185,6 +193,38 @@ async fn what_the_platform_has_not_signed_for_this_datacenter_now_is_refused() {
         let refused = login(good.clone()).expect(403).await.text;
         assert!(refused.contains(why), "{refused}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn discovery_binds_the_issuer_and_only_discovery_accepts_any_audience() {
+    let datacenter = Datacenter::begin().await;
+    let platform = Platform::beside(&datacenter);
+    let url = platform.serve("k1").await;
+    let issuer = url.trim_end_matches("/openid/v1/jwks");
+    let put = |config: Value| {
+        datacenter.put("/v1/acl/auth-method").managed().json(&json!({ "Name": "m", "Type": "jwt", "Config": config }))
+    };
+    let login = |mut claims: Value| {
+        (claims["aud"], claims["iat"], claims["exp"]) =
+            (json!("other"), json!(platform.now), json!(platform.now + 600));
+        let body = json!({ "AuthMethod": "m", "BearerToken": platform.sign("k1", &claims) });
+        datacenter.ask("POST", "/v1/acl/login").json(&body)
+    };
+    put(json!({ "OIDCDiscoveryURL": format!("{issuer}/") })).ok().await;
+    rule(&datacenter, json!({ "AuthMethod": "m", "BindType": "service", "BindName": "web" })).await;
+    login(json!({ "iss": issuer })).ok().await;
+    for claims in [json!({}), json!({ "iss": format!("{issuer}/") }), json!({ "iss": format!("{issuer}/tenant") })] {
+        let refused = login(claims).expect(403).await.text;
+        assert!(refused.contains("its issuer is not"), "{refused}");
+    }
+
+    put(json!({ "OIDCDiscoveryURL": issuer, "BoundIssuer": "https://sts.example" })).ok().await;
+    login(json!({ "iss": "https://sts.example" })).ok().await;
+    login(json!({ "iss": issuer })).expect(403).await;
+
+    put(json!({ "JWKSURL": url })).ok().await;
+    let refused = login(json!({})).expect(403).await.text;
+    assert!(refused.contains("no BoundAudiences"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

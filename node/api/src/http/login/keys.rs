@@ -1,4 +1,7 @@
-//! The public keys of platforms: asked for when a login needs them, and kept for a while.
+//! Caches the key sets of identity providers. Each endpoint has at most one fetch in progress, which all logins share.
+//! The fetch is a task of its own, so it completes even if the login that started it is cancelled.
+
+mod fetch;
 
 use std::{
     collections::BTreeMap,
@@ -6,135 +9,165 @@ use std::{
     time::Duration,
 };
 
-use carrack_host::log;
-use carrack_outside::platform::remote::{Remote, body_of, failed};
-use jsonwebtoken::DecodingKey;
-use serde_json::Value;
-use tokio::{sync::Semaphore, time::Instant};
+use carrack_authority::login::METHODS_MAX;
+use carrack_host::{
+    jwt::token::{SignedToken, VerifiedPayload},
+    log,
+};
+use tokio::{sync::watch, time::Instant};
 
-use super::jwt::{KeySource, given_keys};
+pub(super) use self::fetch::KeyEndpoint;
+use self::fetch::ProviderKeys;
+use super::jwt::{KeySource, static_keys};
 
-/// Keys are asked for again after this, so that a key that the platform has withdrawn counts no longer.
-const FRESH_FOR: Duration = Duration::from_secs(300);
-/// A token of a key that is not known makes it ask at once, but not more often than this.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// Keys that cannot be asked for are taken for so long.
-const KEPT_FOR: Duration = Duration::from_secs(3600);
-/// A platform that does not answer in this time is away.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// The longest answer.
-const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// How many platforms are asked at once.
-const ASKED_AT_ONCE: usize = 8;
-/// How many key sets are kept: one for each auth method.
-const KEPT_MAX: usize = 256;
+/// A login refreshes older keys in the background, so that a key that the provider has withdrawn stops working.
+const REFRESH_AFTER: Duration = Duration::from_secs(300);
+/// Keys that could not be refreshed are discarded at this age.
+const KEY_AGE_MAX: Duration = Duration::from_secs(3600);
+/// The minimum pause between fetches while keys are cached. Anonymous clients can trigger a fetch with an unknown key ID.
+const FETCH_PAUSE: Duration = Duration::from_secs(10);
+/// The minimum pause between fetches while no keys are cached and every login fails.
+const FETCH_PAUSE_WITHOUT_KEYS: Duration = Duration::from_secs(2);
+/// Each auth method has at most one endpoint.
+const ENDPOINTS_MAX: usize = METHODS_MAX;
 
-/// Public keys, some with their ids.
+/// The reason why a token's signature was not verified.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum VerifyError {
+    /// The available keys do not verify the token.
+    Refused(String),
+    /// No keys are available. The login may succeed later.
+    Unavailable(String),
+}
+
+/// A token with a valid signature.
+pub(super) struct VerifiedToken<'a> {
+    pub(super) payload: VerifiedPayload<'a>,
+    /// The `issuer` of the discovery document that led to the key.
+    pub(super) discovered_issuer: Option<String>,
+}
+
 #[derive(Clone, Default)]
-pub(super) struct KeySet(Vec<(Option<String>, DecodingKey)>);
+struct FetchState {
+    /// The result of the last successful fetch, and when it finished.
+    keys: Option<(Arc<ProviderKeys>, Instant)>,
+    /// When the last fetch finished, successfully or not.
+    finished_at: Option<Instant>,
+    /// The error of the last fetch, if it failed.
+    error: Option<String>,
+    is_fetching: bool,
+}
 
-impl KeySet {
-    pub(super) fn add(&mut self, id: Option<String>, key: DecodingKey) {
-        self.0.push((id, key));
+impl FetchState {
+    fn keys_newer_than(&self, age: Duration) -> Option<&ProviderKeys> {
+        self.keys.as_ref().filter(|(_, fetched_at)| fetched_at.elapsed() < age).map(|(keys, _)| &**keys)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    fn may_fetch(&self) -> bool {
+        let pause = if self.keys_newer_than(KEY_AGE_MAX).is_some() { FETCH_PAUSE } else { FETCH_PAUSE_WITHOUT_KEYS };
+        !self.is_fetching && self.finished_at.is_none_or(|finished_at| finished_at.elapsed() >= pause)
     }
 
-    /// The key of this id, and those that have none; all of them for a token that names none.
-    pub(super) fn candidates<'a>(&'a self, id: Option<&'a str>) -> impl Iterator<Item = &'a DecodingKey> {
-        let fits = move |own: &Option<String>| own.is_none() || id.is_none_or(|id| own.as_deref() == Some(id));
-        self.0.iter().filter(move |(own, _)| fits(own)).map(|(_, key)| key)
-    }
-
-    fn has(&self, id: Option<&str>) -> bool {
-        self.candidates(id).next().is_some()
+    fn verify<'a>(&self, endpoint: &KeyEndpoint, token: &SignedToken<'a>) -> Result<VerifiedToken<'a>, VerifyError> {
+        let Some(provider) = self.keys_newer_than(KEY_AGE_MAX) else {
+            let error = self.error.as_deref().unwrap_or("no fetch has finished");
+            // The CLI recognizes the start of this message.
+            return Err(VerifyError::Unavailable(format!("the keys at {endpoint} cannot be fetched: {error}")));
+        };
+        match (provider.keys.verify(token), &self.error) {
+            (Ok(payload), _) => Ok(VerifiedToken { payload, discovered_issuer: provider.issuer.clone() }),
+            (Err(reason), None) => Err(VerifyError::Refused(reason.to_string())),
+            (Err(reason), Some(error)) => Err(VerifyError::Refused(format!(
+                "{reason}; the cached keys may be outdated, because refreshing them from {endpoint} failed: {error}"
+            ))),
+        }
     }
 }
 
-struct Kept {
-    keys: Arc<KeySet>,
-    at: Instant,
+struct CacheEntry {
+    state: watch::Sender<FetchState>,
+    used_at: Instant,
 }
 
-/// The keys of every method that has them behind a URL.
+/// The key sets of all auth methods with `JWKSURL` or `OIDCDiscoveryURL`.
+#[derive(Default)]
 pub(in crate::http) struct PlatformKeys {
-    kept: Mutex<BTreeMap<Remote, Kept>>,
-    places: Semaphore,
-}
-
-impl Default for PlatformKeys {
-    fn default() -> Self {
-        Self { kept: Mutex::default(), places: Semaphore::new(ASKED_AT_ONCE) }
-    }
+    entries: Mutex<BTreeMap<KeyEndpoint, CacheEntry>>,
 }
 
 impl PlatformKeys {
-    /// The keys of a method, by which a token of the key `id` is to be verified.
-    pub(super) async fn of(&self, source: &KeySource, id: Option<&str>) -> Result<Arc<KeySet>, String> {
-        let (remote, is_discovery) = match source {
-            KeySource::Given(texts) => return given_keys(texts).map(Arc::new).map_err(|error| error.to_string()),
-            KeySource::Url(remote) => (remote, false),
-            KeySource::Discovery(remote) => (remote, true),
-        };
-        let known = |least: Duration| {
-            let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-            kept.get(remote).filter(|kept| kept.at.elapsed() < least).map(|kept| kept.keys.clone())
-        };
-        let is_enough = |keys: &Arc<KeySet>| keys.has(id);
-        if let Some(keys) = known(FRESH_FOR).filter(is_enough).or_else(|| known(ASK_AGAIN_AFTER)) {
-            return Ok(keys);
-        }
-        let place = self.places.try_acquire().map_err(|_| "too many platforms are being asked for their keys")?;
-        let asked = ask(remote, is_discovery).await;
-        drop(place);
-        match asked {
-            Ok(keys) => {
-                let (keys, at) = (Arc::new(keys), Instant::now());
-                let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-                kept.retain(|_, kept| kept.at.elapsed() < KEPT_FOR);
-                if kept.len() < KEPT_MAX {
-                    kept.insert(remote.clone(), Kept { keys: keys.clone(), at });
-                }
-                Ok(keys)
+    /// Verifies the signature. A login waits for a fetch only if no cached key verifies its token.
+    pub(super) async fn verify<'a>(
+        &self,
+        source: &KeySource,
+        token: &SignedToken<'a>,
+    ) -> Result<VerifiedToken<'a>, VerifyError> {
+        let endpoint = match source {
+            KeySource::Static(texts) => {
+                let payload = static_keys(texts).and_then(|keys| keys.verify(token).map_err(|error| error.to_string()));
+                return Ok(VerifiedToken { payload: payload.map_err(VerifyError::Refused)?, discovered_issuer: None });
             }
-            Err(why) => match known(KEPT_FOR) {
-                Some(keys) => {
-                    log::warn!(
-                        url = remote.url,
-                        why,
-                        "the keys of an auth method cannot be asked for: those from before count"
-                    );
-                    Ok(keys)
-                }
-                None => Err(format!("the keys at {} cannot be asked for: {why}", remote.url)),
-            },
+            KeySource::Remote(endpoint) => endpoint,
+        };
+        let state = self.state_of(endpoint);
+        let cached = state.borrow().clone();
+        let result = cached.verify(endpoint, token);
+        // A bad signature also triggers a fetch: a provider may replace a key and keep its ID, or use no IDs.
+        if result.is_err() || cached.keys_newer_than(REFRESH_AFTER).is_none() {
+            start_fetch(endpoint, &state);
         }
+        if result.is_ok() {
+            return result;
+        }
+        let mut updates = state.subscribe();
+        let latest =
+            updates.wait_for(|state| !state.is_fetching).await.expect("`state` keeps the channel open").clone();
+        if latest.finished_at == cached.finished_at { result } else { latest.verify(endpoint, token) }
+    }
+
+    /// Finds or creates the entry, and evicts the least recently used one if the cache is full.
+    fn state_of(&self, endpoint: &KeyEndpoint) -> watch::Sender<FetchState> {
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() >= ENDPOINTS_MAX
+            && !entries.contains_key(endpoint)
+            && let Some(oldest) = entries.iter().min_by_key(|(_, entry)| entry.used_at).map(|(key, _)| key.clone())
+        {
+            entries.remove(&oldest);
+        }
+        let used_at = Instant::now();
+        let entry = entries
+            .entry(endpoint.clone())
+            .or_insert_with(|| CacheEntry { state: watch::Sender::new(FetchState::default()), used_at });
+        entry.used_at = used_at;
+        entry.state.clone()
     }
 }
 
-async fn ask(remote: &Remote, is_discovery: bool) -> Result<KeySet, String> {
-    let client = remote.client(ANSWER_WITHIN)?;
-    let mut url = remote.url.clone();
-    if is_discovery {
-        let about = get(&client, &format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'))).await?;
-        let about: Value = serde_json::from_str(&about).map_err(|_| "the OpenID configuration is no JSON")?;
-        if about["issuer"].as_str().map(|issuer| issuer.trim_end_matches('/')) != Some(url.trim_end_matches('/')) {
-            return Err("the OpenID configuration there is of another issuer".into());
-        }
-        url = about["jwks_uri"].as_str().ok_or("the OpenID configuration has no jwks_uri")?.to_owned();
-        Remote { url: url.clone(), ca: None }.check()?;
+/// Does nothing if a fetch is in progress or finished recently.
+fn start_fetch(endpoint: &KeyEndpoint, state: &watch::Sender<FetchState>) {
+    let is_started = state.send_if_modified(|state| {
+        let may_fetch = state.may_fetch();
+        state.is_fetching |= may_fetch;
+        may_fetch
+    });
+    if !is_started {
+        return;
     }
-    let mut keys = KeySet::default();
-    keys.add_set(&get(&client, &url).await?)?;
-    Ok(keys)
+    let (endpoint, state) = (endpoint.clone(), state.clone());
+    tokio::spawn(async move {
+        // The inner task turns a panic into an error, which would otherwise leave `is_fetching` set forever.
+        let result = tokio::spawn(endpoint.clone().fetch()).await.unwrap_or_else(|error| Err(error.to_string()));
+        if let Err(error) = &result {
+            log::warn!(url = %endpoint, error, "cannot fetch the keys of an auth method");
+        }
+        let now = Instant::now();
+        state.send_modify(|state| {
+            state.error = result.map(|keys| state.keys = Some((Arc::new(keys), now))).err();
+            state.finished_at = Some(now);
+            state.is_fetching = false;
+        });
+    });
 }
 
-async fn get(client: &reqwest::Client, url: &str) -> Result<String, String> {
-    let answer = client.get(url).send().await.map_err(failed)?;
-    if !answer.status().is_success() {
-        return Err(format!("the answer has the status {}", answer.status().as_u16()));
-    }
-    String::from_utf8(body_of(answer, ANSWER_BYTES_MAX).await?).map_err(|_| "the answer is no text".into())
-}
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,92 @@
+//! `ClaimMappings` and `ListClaimMappings`: converts claims into the fields that selectors and bind names use.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::settings::{LIST_MAX, invalid};
+use crate::http::{error::HttpError, fields::Fields};
+
+/// 2^53. From this magnitude on, different integers parse to the same `f64`.
+const EXACT_FLOAT_LIMIT: f64 = 9_007_199_254_740_992.0;
+
+/// Each map goes from a claim name or JSON pointer to a field name.
+#[derive(Clone, Debug)]
+pub(super) struct ClaimMappings {
+    values: BTreeMap<String, String>,
+    lists: BTreeMap<String, String>,
+}
+
+impl ClaimMappings {
+    pub(super) fn take(fields: &mut Fields) -> Result<Self, HttpError> {
+        Ok(Self { values: take_map(fields, "ClaimMappings")?, lists: take_map(fields, "ListClaimMappings")? })
+    }
+
+    pub(super) fn variables(&self) -> Vec<String> {
+        let values = self.values.values().map(|name| format!("value.{name}"));
+        values.chain(self.lists.values().map(|name| format!("list.{name}"))).collect()
+    }
+
+    /// An absent or null claim is omitted from `value`, so that a selector can test its presence. In `list` it is empty.
+    pub(super) fn apply(&self, claims: &Value) -> Result<Value, String> {
+        let (mut values, mut lists) = (Map::new(), Map::new());
+        for (claim, name) in &self.values {
+            let Some(value) = find(claims, claim) else {
+                // If several claims map to one name, only the last one decides.
+                values.remove(name);
+                continue;
+            };
+            let text = scalar_text(value).map_err(|found| {
+                let advice = if value.is_array() { "; map it with ListClaimMappings" } else { "" };
+                format!("the claim `{claim}` is {found}, which ClaimMappings cannot convert to a string{advice}")
+            })?;
+            values.insert(name.clone(), text.into());
+        }
+        for (claim, name) in &self.lists {
+            let elements = match find(claims, claim) {
+                None => &[],
+                Some(Value::Array(elements)) => elements.as_slice(),
+                Some(single) => std::slice::from_ref(single),
+            };
+            let texts = elements.iter().map(scalar_text).collect::<Result<Vec<_>, _>>().map_err(|found| {
+                format!("the claim `{claim}` contains {found}, which ListClaimMappings cannot convert to a string")
+            })?;
+            lists.insert(name.clone(), texts.into());
+        }
+        Ok(json!({ "value": values, "list": lists }))
+    }
+}
+
+fn find<'a>(claims: &'a Value, claim: &str) -> Option<&'a Value> {
+    let value = if claim.starts_with('/') { claims.pointer(claim) } else { claims.get(claim) };
+    value.filter(|value| !value.is_null())
+}
+
+/// The error describes the type of the value.
+fn scalar_text(value: &Value) -> Result<String, &'static str> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Bool(flag) => Ok(flag.to_string()),
+        Value::Number(number) if number.is_f64() && number.as_f64().is_none_or(|it| it.abs() >= EXACT_FLOAT_LIMIT) => {
+            Err("a number too large to represent exactly")
+        }
+        Value::Number(number) => Ok(number.to_string()),
+        Value::Null => Err("null"),
+        Value::Array(_) => Err("an array"),
+        Value::Object(_) => Err("an object"),
+    }
+}
+
+fn take_map(fields: &mut Fields, setting: &'static str) -> Result<BTreeMap<String, String>, HttpError> {
+    let is_name = |name: &String| !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    let map = serde_json::from_value::<Option<BTreeMap<String, String>>>(fields.value(setting));
+    let map = map.ok().map(Option::unwrap_or_default).filter(|map| map.values().all(is_name)).ok_or_else(|| {
+        invalid(format!(
+            "{setting} must map claims to names of letters, digits and `_`, as in {{\"sub\": \"account\"}}"
+        ))
+    })?;
+    if map.len() > LIST_MAX {
+        return Err(invalid(format!("{setting} has more than {LIST_MAX} entries")));
+    }
+    Ok(map)
+}

@@ -1,0 +1,143 @@
+//! Parses the `Config` of a `jwt` auth method. Keys are validated only on write, so that a stored method always remains readable.
+
+use std::time::Duration;
+
+use carrack_authority::given::Given;
+use carrack_host::{
+    jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
+    keys::public::{blocks, expect_public},
+};
+use carrack_outside::platform::remote::Remote;
+use serde_json::Value;
+
+use super::{JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
+use crate::http::{error::HttpError, fields::Fields, span};
+
+/// Consul's default for `ExpirationLeeway` and `NotBeforeLeeway`.
+const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);
+/// Consul's default for `ClockSkewLeeway`.
+const DEFAULT_CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// The maximum number of audiences, and of claim mappings of each kind.
+pub(super) const LIST_MAX: usize = 64;
+
+pub(super) fn invalid(reason: impl std::fmt::Display) -> HttpError {
+    HttpError::BadRequest(format!("Invalid Auth Method: {reason}"))
+}
+
+impl JwtMethod {
+    /// Validates settings that a client is writing.
+    pub(in crate::http) fn check(config: Value) -> Result<(), HttpError> {
+        match Self::read(config)?.keys {
+            KeySource::Static(texts) => check_static_keys(&texts).map(drop).map_err(invalid),
+            KeySource::Remote(_) => Ok(()),
+        }
+    }
+
+    /// Parses new or stored settings.
+    pub(in crate::http) fn read(config: Value) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_value("Config", config)?;
+        let keys = key_source(&mut fields)?;
+        let names = strings(&mut fields, "JWTSupportedAlgs")?;
+        let algorithms = names.iter().map(|name| algorithm(name)).collect::<Result<Vec<_>, _>>()?;
+        let method = Self {
+            keys,
+            algorithms: if algorithms.is_empty() { Algorithm::ALL.into() } else { algorithms },
+            issuer: fields.some_text("BoundIssuer")?,
+            audiences: strings(&mut fields, "BoundAudiences")?,
+            mappings: ClaimMappings::take(&mut fields)?,
+            expiration_leeway: leeway(&mut fields, "ExpirationLeeway", DEFAULT_LEEWAY)?,
+            not_before_leeway: leeway(&mut fields, "NotBeforeLeeway", DEFAULT_LEEWAY)?,
+            clock_skew: leeway(&mut fields, "ClockSkewLeeway", DEFAULT_CLOCK_SKEW)?,
+        };
+        fields.ignore(&["VerboseOIDCLogging", "OIDCScopes", "OIDCACRValues"]);
+        fields.finish()?;
+        if let KeySource::Remote(endpoint) = &method.keys {
+            endpoint.remote().check().map_err(invalid)?;
+        }
+        if method.audiences.len() > LIST_MAX {
+            return Err(invalid(format!("BoundAudiences has more than {LIST_MAX} entries")));
+        }
+        Ok(method)
+    }
+}
+
+fn key_source(fields: &mut Fields) -> Result<KeySource, HttpError> {
+    let texts = strings(fields, "JWTValidationPubKeys")?;
+    let remote = |url: Option<String>, ca: Option<String>| url.map(|url| Remote { url, ca });
+    let jwks = remote(fields.some_text("JWKSURL")?, fields.some_text("JWKSCACert")?);
+    let discovery = remote(fields.some_text("OIDCDiscoveryURL")?, fields.some_text("OIDCDiscoveryCACert")?);
+    match (texts.is_empty(), jwks, discovery) {
+        (false, None, None) => Ok(KeySource::Static(texts)),
+        (true, Some(remote), None) => Ok(KeySource::Remote(KeyEndpoint::Jwks(remote))),
+        (true, None, Some(remote)) => Ok(KeySource::Remote(KeyEndpoint::Discovery(remote))),
+        _ => Err(invalid("exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set")),
+    }
+}
+
+/// As in Consul, a single string is a list with one element. It is not split at commas.
+fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, HttpError> {
+    match fields.value(name) {
+        Value::Null => Ok(Vec::new()),
+        Value::String(text) if text.is_empty() => Ok(Vec::new()),
+        Value::String(text) => Ok(vec![text]),
+        other => serde_json::from_value(other).map_err(|_| wrong_type(name, "a string or a list of strings")),
+    }
+}
+
+/// As in Consul, zero selects the default, a negative value disables the leeway, and a number counts nanoseconds.
+fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<Duration, HttpError> {
+    let parsed = match fields.value(name) {
+        Value::Null => return Ok(default),
+        Value::String(text) if text.is_empty() => return Ok(default),
+        Value::String(text) if text == "-1" => return Ok(Duration::ZERO),
+        Value::String(text) => {
+            let magnitude = text.strip_prefix('-');
+            span::parse(magnitude.unwrap_or(&text)).map(|duration| (magnitude.is_some(), duration))
+        }
+        Value::Number(number) => number.as_f64().and_then(|nanoseconds| {
+            Some((nanoseconds < 0.0, Duration::try_from_secs_f64(nanoseconds.abs() / 1e9).ok()?))
+        }),
+        _ => None,
+    };
+    match parsed {
+        Some((_, Duration::ZERO)) => Ok(default),
+        Some((true, _)) => Ok(Duration::ZERO),
+        Some((false, duration)) => Ok(duration),
+        None => Err(wrong_type(name, "a duration such as 90s, 0 for the default, or -1 for no leeway")),
+    }
+}
+
+fn wrong_type(name: &str, expected: &str) -> HttpError {
+    HttpError::BadBody(format!("the field `{name}` of Config must be {expected}"))
+}
+
+fn algorithm(name: &str) -> Result<Algorithm, HttpError> {
+    Algorithm::from_name(name).ok_or_else(|| {
+        let (name, known) = (Given::new(name), Algorithm::join(&Algorithm::ALL));
+        invalid(format!("the algorithm `{name}` in JWTSupportedAlgs is none of {known}"))
+    })
+}
+
+/// Parses `JWTValidationPubKeys`. This only decodes base64, which costs too little to cache.
+pub(in crate::http::login) fn static_keys(texts: &[String]) -> Result<KeySet, String> {
+    let mut keys = KeySet::default();
+    for (index, text) in texts.iter().enumerate() {
+        keys.add_text(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
+    }
+    Ok(keys)
+}
+
+/// Rejects private keys and malformed PEM blocks, and returns the number of usable keys.
+pub(super) fn check_static_keys(texts: &[String]) -> Result<usize, String> {
+    for (index, text) in texts.iter().enumerate() {
+        expect_public(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
+        let mut keys = KeySet::default();
+        keys.add_text(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
+        // A JWKS may contain keys that a verifier cannot read (RFC 7517 section 5).
+        let is_pem = blocks(text).next().is_some();
+        if let Some(error) = keys.errors().find(|error| is_pem && matches!(error, KeyError::Pem | KeyError::Der(_))) {
+            return Err(format!("JWTValidationPubKeys[{index}] is not a valid public key in PEM: {error}"));
+        }
+    }
+    static_keys(texts)?.require_usable().map_err(|error| format!("JWTValidationPubKeys: {error}"))
+}

@@ -1,0 +1,37 @@
+//! Warnings about `jwt` auth methods whose settings are valid but probably not intended.
+
+use carrack_authority::{State, login::AuthMethod};
+
+use super::{super::platform::Platform, JwtMethod, KeySource, static_keys};
+
+/// The warning in the response to writing a method. It is `None` for other types of method.
+pub(in crate::http) fn on_write(method: &AuthMethod) -> Option<String> {
+    let settings = settings_of(method)?;
+    match &settings.keys {
+        KeySource::Static(texts) => Some(format!("JWTValidationPubKeys: {}", static_keys(texts).ok()?.warning()?)),
+        KeySource::Remote(_) => any_audience(method, &settings),
+    }
+}
+
+/// One `status` problem for each method that accepts tokens for any audience.
+pub(in crate::http) fn problems(state: &State) -> Vec<String> {
+    state.logins().methods().filter_map(|method| any_audience(method, &*settings_of(method)?)).collect()
+}
+
+/// Unreadable settings produce no warning here: every login with that method reports the error.
+fn settings_of(method: &AuthMethod) -> Option<Box<JwtMethod>> {
+    match Platform::of(method) {
+        Ok(Platform::Jwt(settings)) => Some(settings),
+        _ => None,
+    }
+}
+
+fn any_audience(method: &AuthMethod, settings: &JwtMethod) -> Option<String> {
+    settings.accepts_any_audience().then(|| {
+        format!(
+            "the auth method `{}` has OIDCDiscoveryURL but no BoundAudiences, so it accepts tokens that the provider \
+             issued for any other application; set BoundAudiences in its Config",
+            method.name
+        )
+    })
+}

@@ -1,0 +1,90 @@
+//! Downloads a key set, directly or through OpenID Connect discovery.
+
+use std::{fmt, time::Duration};
+
+use carrack_host::{
+    jwt::{key_set::KeySet, printable},
+    log,
+};
+use carrack_outside::platform::remote::{Remote, body_of, failed};
+use reqwest::Url;
+use serde_json::Value;
+
+/// The timeout of one request, including its redirects.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough for the largest key set with a certificate in each key.
+const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The location of a key set. The two kinds never share a cache entry, even for the same URL.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::http::login) enum KeyEndpoint {
+    /// `JWKSURL`
+    Jwks(Remote),
+    /// `OIDCDiscoveryURL`
+    Discovery(Remote),
+}
+
+pub(super) struct ProviderKeys {
+    pub(super) keys: KeySet,
+    /// The `issuer` of the discovery document, exactly as written there.
+    pub(super) issuer: Option<String>,
+}
+
+impl KeyEndpoint {
+    pub(in crate::http::login) const fn remote(&self) -> &Remote {
+        let (Self::Jwks(remote) | Self::Discovery(remote)) = self;
+        remote
+    }
+
+    pub(super) async fn fetch(self) -> Result<ProviderKeys, String> {
+        let client = self.remote().redirecting_client(REQUEST_TIMEOUT)?;
+        let (url, issuer) = match &self {
+            Self::Jwks(remote) => (remote.url.clone(), None),
+            Self::Discovery(remote) => {
+                let discovered = discover(&client, &remote.url).await;
+                let (url, issuer) = discovered.map_err(|error| format!("OpenID discovery failed: {error}"))?;
+                (url, Some(issuer))
+            }
+        };
+        let mut keys = KeySet::default();
+        let text = get(&client, &url).await?;
+        keys.add_jwks(&text).and_then(|()| keys.require_usable()).map_err(|error| error.to_string())?;
+        if let Some(warning) = keys.warning() {
+            log::warn!(url = %self, warning, "the key set of an auth method has unusable keys");
+        }
+        Ok(ProviderKeys { keys, issuer })
+    }
+}
+
+/// Omits credentials and the query, because anonymous clients see this text.
+impl fmt::Display for KeyEndpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match Url::parse(&self.remote().url) {
+            Ok(url) => write!(f, "{}{}", url.origin().ascii_serialization(), url.path()),
+            Err(_) => f.write_str("an invalid URL"),
+        }
+    }
+}
+
+/// Returns the `jwks_uri` and the `issuer` of a provider.
+async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String), String> {
+    let url = url.trim_end_matches('/');
+    let text = get(client, &format!("{url}/.well-known/openid-configuration")).await?;
+    let document = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
+    let document = document.map_err(|error| format!("the document is not valid JSON: {error}"))?;
+    let issuer = document["issuer"].as_str().ok_or("the document has no `issuer`")?;
+    if issuer.trim_end_matches('/') != url {
+        return Err(format!("the document's issuer is `{}`, which must equal OIDCDiscoveryURL", printable(issuer)));
+    }
+    let jwks_uri = document["jwks_uri"].as_str().ok_or("the document has no `jwks_uri`")?;
+    Remote { url: jwks_uri.into(), ca: None }.check().map_err(|error| format!("`jwks_uri`: {error}"))?;
+    Ok((jwks_uri.into(), issuer.into()))
+}
+
+async fn get(client: &reqwest::Client, url: &str) -> Result<String, String> {
+    let response = client.get(url).send().await.map_err(failed)?;
+    if !response.status().is_success() {
+        return Err(format!("the provider responded with HTTP status {}", response.status().as_u16()));
+    }
+    String::from_utf8(body_of(response, RESPONSE_BYTES_MAX).await?).map_err(|_| "the response is not UTF-8".into())
+}
