@@ -18,4 +18,5 @@ pub mod open_files;
 mod printed;
 pub mod telemetry;
 pub mod tls;
+pub mod toml_nesting;
 pub mod written_text;

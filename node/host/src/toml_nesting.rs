@@ -1,0 +1,79 @@
+//! Bounds the nesting of a TOML text before it is parsed.
+//!
+//! The `toml` crate limits brackets and dotted keys to 80 levels each, but not their product. A 12 KB file with a dotted
+//! key in each of 78 nested inline tables overflows an 8 MiB stack.
+
+use toml_parser::{Source, lexer::TokenKind};
+
+/// The most levels of brackets and dotted keys in one statement. No setting needs more than four.
+const DEPTH_MAX: usize = 16;
+
+/// A TOML text is nested too deeply to be parsed safely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("tables, arrays and dotted keys are nested more than {DEPTH_MAX} levels deep")]
+pub struct TooDeep {
+    /// The byte offset of the token that exceeds the limit.
+    pub offset: usize,
+}
+
+/// Checks the nesting without recursion. Syntax errors are left to the parser.
+pub fn check(text: &str) -> Result<(), TooDeep> {
+    // For each open bracket: the token that closes it, and the depth of its contents.
+    let mut open: Vec<(TokenKind, usize)> = Vec::new();
+    let mut depth = 0;
+    // Dots since the last separator. Those of a float count too, which is harmless.
+    let mut dots = 0;
+    for token in Source::new(text).lex() {
+        match token.kind() {
+            TokenKind::Dot => dots += 1,
+            TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => {
+                let is_square = token.kind() == TokenKind::LeftSquareBracket;
+                depth += std::mem::take(&mut dots) + 1;
+                open.push((
+                    if is_square { TokenKind::RightSquareBracket } else { TokenKind::RightCurlyBracket },
+                    depth,
+                ));
+            }
+            kind @ (TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket) => {
+                open.pop_if(|(closer, _)| *closer == kind);
+                (depth, dots) = (open.last().map_or(0, |(_, depth)| *depth), 0);
+            }
+            TokenKind::Comma | TokenKind::Newline => dots = 0,
+            _ => {}
+        }
+        if depth + dots > DEPTH_MAX {
+            return Err(TooDeep { offset: token.span().start() });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn inline_tables(tables: usize, dots: usize) -> String {
+        let key = "a.".repeat(dots) + "a";
+        format!("{key} = {}1{}", format!("{{ {key} = ").repeat(tables), " }".repeat(tables))
+    }
+
+    #[test]
+    fn dotted_keys_and_brackets_count_together() {
+        assert_eq!(check(&inline_tables(DEPTH_MAX, 0)), Ok(()));
+        assert_eq!(check(&inline_tables(0, DEPTH_MAX)), Ok(()));
+        for (tables, dots) in [(DEPTH_MAX + 1, 0), (0, DEPTH_MAX + 1), (4, 4), (78, 77)] {
+            assert!(check(&inline_tables(tables, dots)).is_err(), "{tables} tables, {dots} dots");
+        }
+        assert!(check(&format!("a = {}", "{ a = ]".repeat(DEPTH_MAX + 1))).is_err(), "`]` does not close `{{`");
+    }
+
+    #[test]
+    fn strings_comments_and_siblings_do_not_count() {
+        let noise = "[{.".repeat(100);
+        let siblings = "{ a.b = 1.5 }, ".repeat(100);
+        let section = format!("[[files]] # {noise}\nname = \"{noise}\"\npath = '''\n{noise}'''\nlist = [{siblings}]\n");
+        let text = section.repeat(100);
+        assert!(text.parse::<toml::Table>().is_ok());
+        assert_eq!(check(&text), Ok(()));
+    }
+}
