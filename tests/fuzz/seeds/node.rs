@@ -1,0 +1,125 @@
+//! Seed inputs for the targets that need the `node` feature.
+
+use std::{fs, path::Path};
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_authority::{
+    Command,
+    id::Digest,
+    key::{Der, Signer},
+    spiffe::{Name, SpiffeId},
+    state::StateRecord,
+    x509::pem,
+};
+use carrack_fuzz::{LOGIN_CLAIMS, NOW, TestSigner, trust_domain};
+use carrack_host::jwt::{document, jwk, svid};
+use carrack_proto::stored::{self, Kind, Schema};
+use carrack_roles::server::{
+    agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
+};
+use serde_json::json;
+
+use crate::{DAY, Result, write};
+
+const SELECTORS: [&str; 5] = [
+    r#"value.name == "pr-12" and not (Port != 8080 or Local == false)"#,
+    r#"value.name not matches "^pr-\d+$" or value["é"] matches `^\w{1,63}$`"#,
+    r#""dev" in list.groups and "name" in value and list.groups not contains "\x41\u00e9\101\n""#,
+    r#"value.empty is empty or "/value/name" is not empty"#,
+    "Policies.Name == web",
+];
+
+pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId) -> Result {
+    write("bundle", document::write([root], [key.public_key()], 7).to_string())?;
+    write("bundle", document::write([], [key.public_key()], 7).to_string())?;
+    write("jwks", pem::encode("PUBLIC KEY", &key.public_key().spki))?;
+    let mut jwk = jwk::of_open_id(key.public_key());
+    write("jwks", json!({ "keys": [jwk] }).to_string())?;
+    jwk["key_ops"] = json!(["verify"]);
+    write("jwks", json!({ "keys": [jwk, { "kty": "oct", "use": "enc" }] }).to_string())?;
+    let audiences = &["carrack".into()];
+    let claims = svid::Claims { subject, audiences, issuer: None, issued_at: NOW, expires_at: NOW.plus(DAY) };
+    write("jwt", svid::sign(key, &claims)?)
+}
+
+pub(crate) fn write_keyless_seeds() -> Result {
+    SELECTORS.iter().try_for_each(|selector| write("selector", selector))?;
+    for header in [r#"{"alg":"EdDSA"}"#, r#"{"alg":"EdDSA","typ":"JWT","kid":"a","crit":["b64"],"b64":true}"#] {
+        write("jwt", format!("{header}\n{LOGIN_CLAIMS}"))?;
+    }
+    write_frames()?;
+    write_tokens()?;
+    write_envelopes()
+}
+
+fn write_frames() -> Result {
+    let frame = |kind: u8, flags: u8, payload: &[u8]| -> Result<Vec<u8>> {
+        Ok([&[0, 0, u8::try_from(payload.len())?, kind, flags, 0, 0, 0, 1], payload].concat())
+    };
+    let literal = frame(1, 4, b"\x40\x0a:authority\x0crun%2Fa.sock\x83")?;
+    write("hpack", [frame(4, 0, b"")?, literal, frame(0, 1, b"%2F")?].concat())?;
+    write("hpack", frame(1, 4, b"\x40\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f\x83\x1a\xa2\xc3")?)?;
+    write("hpack", [frame(1, 0x28, b"\x02\0\0\0\0\x10\x01\x05a%\0\0")?, frame(9, 4, b"2Fb")?].concat())
+}
+
+fn write_tokens() -> Result {
+    let (name, pin) = (Name::parse("name", "dc1")?, Digest([9; 32]));
+    let addresses = || vec!["10.0.0.1:8503".to_owned()];
+    let join = JoinTokenText {
+        secret: [7; 32].into(),
+        pin,
+        addresses: addresses(),
+        datacenter: name.clone(),
+        node_name: name.clone(),
+    };
+    let agent = AgentTokenText {
+        secret: [7; 32].into(),
+        pin,
+        addresses: addresses(),
+        trust_domain: trust_domain(),
+        datacenter: name.clone(),
+        node: name.clone(),
+    };
+    let federation = FederationTokenText {
+        secret: [7; 32].into(),
+        pin,
+        addresses: addresses(),
+        primary: name.clone(),
+        trust_domain: trust_domain(),
+        datacenter: name,
+    };
+    for text in [join.expose_text(), agent.expose_text(), federation.expose_text()] {
+        let (_, payload) = text.split_once('.').ok_or("a token has no prefix")?;
+        write("join_token", URL_SAFE_NO_PAD.decode(payload)?)?;
+        write("join_token", &*text)?;
+    }
+    Ok(())
+}
+
+/// The golden files hold an envelope for every stored type and variant, in hexadecimal.
+fn write_envelopes() -> Result {
+    for version in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto/tests/golden"))? {
+        for file in fs::read_dir(version?.path())? {
+            let path = file?.path();
+            let mut text = fs::read_to_string(&path)?;
+            if path.extension().is_some_and(|extension| extension == "hex") {
+                text.retain(|character| character != '\n');
+            }
+            text.split_whitespace().filter(|word| word.starts_with("636b")).try_for_each(write_envelope)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_envelope(hex: &str) -> Result {
+    let bytes = (0..hex.len()).step_by(2).map(|index| Ok(u8::from_str_radix(&hex[index..index + 2], 16)?));
+    let bytes = bytes.collect::<Result<Vec<u8>>>()?;
+    // The golden files store single commands and records. Servers exchange lists of them.
+    if let Ok(command) = stored::decode::<Command>(Kind::Commands, &bytes) {
+        write("envelope", stored::encode(Kind::Forward, Schema::FIRST, &vec![command])?)
+    } else if let Ok(record) = stored::decode::<StateRecord>(Kind::SnapshotRecords, &bytes) {
+        write("envelope", stored::encode(Kind::SnapshotRecords, Schema::FIRST, &vec![record])?)
+    } else {
+        write("envelope", bytes)
+    }
+}

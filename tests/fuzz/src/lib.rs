@@ -1,0 +1,58 @@
+//! Fixtures shared by the fuzz targets and the seed generator.
+
+use carrack_authority::{
+    key::{PublicKey, Signer, SignerError},
+    spiffe::TrustDomain,
+    time::Timestamp,
+};
+use rcgen::{KeyPair, PublicKeyData, SigningKey};
+
+/// The time at which the seed certificates and tokens are valid.
+pub const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
+
+/// The trust domain of the seed inputs.
+pub fn trust_domain() -> TrustDomain {
+    "example.org".parse().expect("the trust domain is valid")
+}
+
+/// An in-memory signer that does not need the `node` feature.
+pub struct TestSigner {
+    /// The private key.
+    pub pair: KeyPair,
+    public_key: PublicKey,
+}
+
+impl TestSigner {
+    /// Wraps a key of a kind that carrack accepts.
+    pub fn new(pair: KeyPair) -> Self {
+        let public_key = PublicKey::from_spki(&pair.subject_public_key_info()).expect("the key kind is accepted");
+        Self { pair, public_key }
+    }
+
+    /// The same Ed25519 key in every process, so that a saved input reproduces its failure.
+    pub fn fixed() -> Self {
+        let pair = aws_lc_rs::signature::Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("any seed is valid");
+        let pkcs8 = pair.to_pkcs8v1().expect("the key can be exported");
+        Self::new(KeyPair::try_from(pkcs8.as_ref()).expect("the exported key can be imported"))
+    }
+}
+
+impl Signer for TestSigner {
+    fn public_key(&self) -> &PublicKey {
+        &self.public_key
+    }
+
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, SignerError> {
+        let PublicKey { kind, id, .. } = self.public_key;
+        self.pair.sign(message).map_err(|error| SignerError { kind, id, reason: error.to_string() })
+    }
+}
+
+/// Formats the error of a result as a caller would, because error messages slice and escape the input.
+pub fn accepted<T, E: ToString>(result: Result<T, E>) -> Option<T> {
+    result.inspect_err(|error| assert!(!error.to_string().is_empty(), "an error has no message")).ok()
+}
+
+/// Claims that the auth method of the `jwt` target accepts at [`NOW`].
+pub const LOGIN_CLAIMS: &str = r#"{"iss":"https://issuer.example.org","aud":["carrack"],"sub":"web","iat":1799999990,
+"nbf":1799999990,"exp":1800000600,"groups":["a",1,true],"pod":{"name":"web-0"}}"#;

@@ -1,0 +1,15 @@
+//! JSON Web Key Sets. Whitespace does not change the result, and the number of usable keys is plausible.
+
+#![no_main]
+
+use carrack_api::http::jwt_parsing::parse_key_set;
+use carrack_fuzz::accepted;
+use libfuzzer_sys::fuzz_target;
+use serde_json::Value;
+
+fuzz_target!(|text: &str| {
+    let Some(usable) = accepted(parse_key_set(text)) else { return };
+    let Ok(set) = serde_json::from_str::<Value>(text) else { return };
+    assert!(usable <= set["keys"].as_array().map_or(1, Vec::len));
+    assert_eq!(parse_key_set(&set.to_string()), Ok(usable));
+});

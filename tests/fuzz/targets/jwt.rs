@@ -1,0 +1,56 @@
+//! Login tokens. The input is tried as a raw token, and as a header line and claims that the target signs.
+
+#![no_main]
+
+use std::sync::LazyLock;
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_api::http::jwt_parsing::verify_token;
+use carrack_authority::{key::Signer, x509::pem};
+use carrack_fuzz::{NOW, TestSigner, accepted};
+use carrack_host::jwt::svid;
+use libfuzzer_sys::fuzz_target;
+use serde_json::{Value, json};
+
+static SIGNER: LazyLock<TestSigner> = LazyLock::new(TestSigner::fixed);
+static CONFIG: LazyLock<Value> = LazyLock::new(|| {
+    let config = json!({
+        "JWTValidationPubKeys": [pem::encode("PUBLIC KEY", &SIGNER.public_key().spki)],
+        "JWTSupportedAlgs": ["EdDSA", "ES256", "RS256"],
+        "BoundIssuer": "https://issuer.example.org",
+        "BoundAudiences": ["carrack"],
+        "ClaimMappings": { "sub": "subject", "/pod/name": "pod" },
+        "ListClaimMappings": { "groups": "groups" },
+    });
+    let token = sign(br#"{"alg":"EdDSA"}"#, carrack_fuzz::LOGIN_CLAIMS.as_bytes());
+    verify_token(config.clone(), &token, NOW).expect("the seed token is accepted, so fuzzing reaches the claims");
+    config
+});
+
+fuzz_target!(|input: &[u8]| {
+    let Some(newline) = input.iter().position(|byte| *byte == b'\n') else {
+        let token = String::from_utf8_lossy(input);
+        accepted(svid::trust_domain(&token));
+        // The raw seed tokens are signed with other keys.
+        assert!(verify_token(CONFIG.clone(), &token, NOW).is_err(), "a token without a valid signature was accepted");
+        return;
+    };
+    let (header, claims) = (&input[..newline], &input[newline + 1..]);
+    if accepted(verify_token(CONFIG.clone(), &sign(header, claims), NOW)).is_some() {
+        let header: Value = serde_json::from_slice(header).expect("an accepted header is JSON");
+        let claims: Value = serde_json::from_slice(claims).expect("accepted claims are JSON");
+        assert_eq!(header["alg"], "EdDSA");
+        assert_eq!(claims["iss"], CONFIG["BoundIssuer"]);
+        let audiences = claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
+        assert!(audiences.contains(&json!("carrack")));
+        // One hour is more than all default leeways together.
+        let an_hour_ago = (NOW.seconds() - 3600) as f64;
+        assert!(claims["exp"].as_f64().is_none_or(|expiry| expiry > an_hour_ago));
+    }
+});
+
+fn sign(header: &[u8], claims: &[u8]) -> String {
+    let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
+    let signature = SIGNER.sign(message.as_bytes()).expect("the key is in memory");
+    format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
+}

@@ -1,0 +1,27 @@
+//! Selectors and filters. Any expression that can be written can be read back from storage and evaluated.
+
+#![no_main]
+
+use std::sync::LazyLock;
+
+use carrack_api::expression::Expression;
+use carrack_fuzz::accepted;
+use libfuzzer_sys::fuzz_target;
+use serde_json::{Value, json};
+
+static RECORD: LazyLock<Value> = LazyLock::new(|| {
+    json!({
+        "value": { "name": "pr-12", "empty": "", "é": "ü" },
+        "list": { "groups": ["dev", "ops"] },
+        "Port": 8080,
+        "Local": true,
+        "Meta": null,
+        "Policies": [{ "Name": "web" }],
+    })
+});
+
+fuzz_target!(|text: &str| {
+    let stored = accepted(Expression::parse_stored(text)).map(|expression| expression.holds(&RECORD));
+    let Some(expression) = accepted(Expression::parse(text)) else { return };
+    assert_eq!(stored, Some(expression.holds(&RECORD)));
+});
