@@ -12,6 +12,7 @@ mod logins;
 mod namespace_isolation;
 mod namespace_routes;
 mod namespaces;
+mod nesting;
 mod own;
 mod rights;
 mod security;
