@@ -8,6 +8,8 @@ use carrack_authority::{
     x509::public_key::{ACCEPTED_KEYS, PublicKeyError},
 };
 
+use crate::pin::PinDefect;
+
 /// An HSM, or a key in it, cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HsmError {
@@ -63,6 +65,14 @@ pub enum HsmError {
         label: String,
         /// How many.
         tokens: usize,
+    },
+    /// The PIN cannot be correct, so no login was attempted.
+    #[error("the PIN was not sent to the token `{token}`, because {defect}; correct Pin, PinFile or PinVariable")]
+    MalformedPin {
+        /// The token.
+        token: String,
+        /// What is wrong with the PIN.
+        defect: PinDefect,
     },
     /// The token refused the PIN just now.
     #[error(

@@ -15,7 +15,12 @@ use cryptoki::{
 };
 use zeroize::Zeroizing;
 
-use crate::{code, error::HsmError, module::Module};
+use crate::{
+    code,
+    error::HsmError,
+    module::Module,
+    pin::{check_characters, check_length},
+};
 
 /// How many refused PINs are remembered for a token: more than it takes to lock one.
 const REFUSED_MAX: usize = 16;
@@ -99,6 +104,8 @@ impl Token {
     }
 
     fn open<'a>(&self, state: &'a mut State, pin: &Zeroizing<String>) -> Result<&'a Opened, HsmError> {
+        let malformed = |defect| HsmError::MalformedPin { token: self.shown(), defect };
+        check_characters(pin).map_err(malformed)?;
         if state.refused.contains(pin) {
             return Err(HsmError::PinRefusedBefore { token: self.shown() });
         }
@@ -107,6 +114,8 @@ impl Token {
         self.module.mend_for(self);
         let slot = self.module.slot(&self.label)?;
         let context = self.module.context();
+        let info = context.get_token_info(slot).map_err(|error| self.refused(&error))?;
+        check_length(pin, info.min_pin_length(), info.max_pin_length()).map_err(malformed)?;
         let session = context.open_ro_session(slot).map_err(|error| self.refused(&error))?;
         if let Err(error) = enter(&session, pin) {
             self.module.saw(&error);

@@ -305,6 +305,18 @@ fn a_wrong_pin_is_tried_once_and_the_right_one_still_opens() {
     });
 }
 
+#[test]
+fn a_malformed_pin_costs_no_login_attempt() {
+    alone(&["roots"], "", |_| {
+        for pin in ["", "271828\n271828", "\u{feff}271828", "271828\0", "271", &"2".repeat(256)] {
+            let error = Hsm::open(&with_pin("roots", pin)).unwrap_err();
+            assert!(matches!(error, HsmError::MalformedPin { .. }), "{pin:?}: {error}");
+            assert!(!format!("{error} {error:?}").contains("271"));
+        }
+        assert_signs(&open("roots").make("root", KeyKind::EcP256).unwrap());
+    });
+}
+
 /// PKCS#11 counts a login for the whole process, and does not look at the PIN of the next one.
 #[test]
 fn a_login_that_the_process_made_before_lets_no_wrong_pin_pass() {

@@ -1,0 +1,65 @@
+//! Checks a PIN before it is sent. A token counts every failed login and locks after a few.
+
+/// Why a PIN cannot be correct. No variant reveals the PIN or its length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PinDefect {
+    /// The PIN is empty.
+    #[error("it is empty")]
+    Empty,
+    /// The PIN contains a line break.
+    #[error("it has more than one line")]
+    SeveralLines,
+    /// The PIN contains a control character or a byte order mark.
+    #[error("it contains a control character or a byte order mark")]
+    ControlCharacter,
+    /// The PIN is outside the token's `ulMinPinLen` and `ulMaxPinLen`.
+    #[error("the token accepts only PINs of {min} to {max} bytes")]
+    Length {
+        /// `ulMinPinLen`
+        min: usize,
+        /// `ulMaxPinLen`
+        max: usize,
+    },
+}
+
+pub(crate) fn check_characters(pin: &str) -> Result<(), PinDefect> {
+    if pin.is_empty() {
+        Err(PinDefect::Empty)
+    } else if pin.contains(['\n', '\r', '\u{2028}', '\u{2029}']) {
+        Err(PinDefect::SeveralLines)
+    } else if pin.contains(|character: char| character.is_control() || character == '\u{feff}') {
+        Err(PinDefect::ControlCharacter)
+    } else {
+        Ok(())
+    }
+}
+
+pub(crate) fn check_length(pin: &str, min: usize, max: usize) -> Result<(), PinDefect> {
+    // A module that does not know its limits reports zero or `CK_UNAVAILABLE_INFORMATION` (all bits set).
+    let is_range_known = max != 0 && min <= max && min != usize::MAX;
+    if is_range_known && !(min..=max).contains(&pin.len()) { Err(PinDefect::Length { min, max }) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_pins_are_detected_and_spaces_are_allowed() {
+        assert_eq!(check_characters(""), Err(PinDefect::Empty));
+        assert_eq!(check_characters("1234\n5678"), Err(PinDefect::SeveralLines));
+        for pin in ["\u{feff}1234", "1234\0", "12\t34", "\u{1b}1234"] {
+            assert_eq!(check_characters(pin), Err(PinDefect::ControlCharacter), "{pin:?}");
+        }
+        assert_eq!(check_characters(" user:p\u{e4}ss word "), Ok(()));
+    }
+
+    #[test]
+    fn the_length_is_checked_only_against_a_plausible_range() {
+        let accepted = ["123", "1234", "123456", "1234567"].map(|pin| check_length(pin, 4, 6).is_ok());
+        assert_eq!(accepted, [false, true, true, false]);
+        for (min, max) in [(0, 0), (8, 0), (8, 6), (usize::MAX, usize::MAX)] {
+            assert_eq!(check_length("1234", min, max), Ok(()));
+        }
+    }
+}
