@@ -10,11 +10,12 @@ mod tidy {
     pub(crate) mod files;
     pub(crate) mod links;
     pub(crate) mod names;
+    pub(crate) mod readers;
     pub(crate) mod scan;
     pub(crate) mod stored;
 }
 
-use tidy::{advisories, arrows, attributes, compiler, features, files, links, names, stored};
+use tidy::{advisories, arrows, attributes, compiler, features, files, links, names, readers, stored};
 
 #[track_caller]
 fn expect_none(violations: &[String]) {
@@ -113,6 +114,12 @@ fn http_handlers_propose_only_through_the_authorizing_method() {
     let handlers = sources.iter().filter(|(path, _)| path.starts_with("node/api/src/http/"));
     let direct: Vec<&str> = handlers.filter(|(_, text)| proposes_directly(text)).map(|(path, _)| &**path).collect();
     assert_eq!(direct, ["node/api/src/http/call.rs"], "use `Call::propose`, which authorizes the command");
+}
+
+#[test]
+fn files_are_read_only_through_the_bounded_reader() {
+    let sources = files::rust_sources();
+    expect_none(&sources.iter().flat_map(|(path, text)| readers::violations(path, text)).collect::<Vec<_>>());
 }
 
 #[test]

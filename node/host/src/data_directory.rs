@@ -19,7 +19,10 @@ pub use self::{
     identity::{IdentityError, NodeIdentity},
     place::{LocalDirectory, OpenPlace, Place, Space},
 };
-use crate::keys::store::{KeyStore, KeyStoreError};
+use crate::{
+    keys::store::{KeyStore, KeyStoreError},
+    written_text::{decode, read_bytes_from, read_text_blocking},
+};
 
 const IDENTITY: &str = "identity.toml";
 const STORE: &str = "store-id";
@@ -38,7 +41,7 @@ pub const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
 pub const GO_ON_ALONE: &str = "go-on-alone";
 
 /// The longest file of this directory that is read: ten roots of the server CA have less.
-const IDENTITY_BYTES_MAX: u64 = 64 * 1024;
+const IDENTITY_BYTES_MAX: usize = 64 * 1024;
 
 /// Whether a directory holds a server that has begun or joined.
 pub fn holds_server(root: &Path) -> bool {
@@ -47,15 +50,13 @@ pub fn holds_server(root: &Path) -> bool {
 
 /// The server to which a directory belongs, for whoever only wants its name. What is wrong with the directory its start says.
 pub(crate) fn server_of(root: &Path) -> Option<NodeIdentity> {
-    let mut text = String::new();
-    let file = std::fs::File::open(root.join(IDENTITY)).ok()?;
-    io::Read::read_to_string(&mut io::Read::take(file, IDENTITY_BYTES_MAX), &mut text).ok()?;
+    let text = read_text_blocking(&root.join(IDENTITY), IDENTITY_BYTES_MAX).ok()?;
     NodeIdentity::from_text(&text).ok()
 }
 
 /// The address of this machine that a server found when it joined and was told none, if the machine still has it.
 pub(crate) fn remembered_address(root: &Path) -> Option<IpAddr> {
-    let text = std::fs::read_to_string(root.join(ADDRESS)).ok()?;
+    let text = read_text_blocking(&root.join(ADDRESS), IDENTITY_BYTES_MAX).ok()?;
     let address = text.trim().parse().ok()?;
     UdpSocket::bind((address, 0)).is_ok().then_some(address)
 }
@@ -325,9 +326,8 @@ impl DataDirectory {
     }
 
     fn read(&self, name: &str) -> io::Result<String> {
-        let mut text = String::new();
-        io::Read::read_to_string(&mut io::Read::take(self.files.open(name)?, IDENTITY_BYTES_MAX), &mut text)?;
-        Ok(text)
+        let mut text = decode(&read_bytes_from(self.files.open(name)?, IDENTITY_BYTES_MAX)?)?;
+        Ok(std::mem::take(&mut *text))
     }
 
     fn identity(&self) -> Result<Option<NodeIdentity>, DataDirectoryError> {

@@ -1,21 +1,115 @@
-//! Text as editors and other systems save it: in UTF-8 with a byte order mark or without, or in UTF-16.
+//! The bounded reader for every file that a person or another program supplies.
+//!
+//! It accepts UTF-8 and UTF-16, with or without a byte order mark (BOM), and converts CRLF and CR line endings to LF.
+//! Any file may hold a secret, so buffers are zeroized and errors never quote the contents.
 
-use std::borrow::Cow;
+use std::{
+    fs::File,
+    io::{self, ErrorKind, Read},
+    path::Path,
+};
 
-/// The text; `None`: the bytes are none.
-pub fn read(bytes: &[u8]) -> Option<Cow<'_, str>> {
-    let units = |rest: &[u8], read: fn([u8; 2]) -> u16| {
-        let pairs = rest.chunks_exact(2).map(|pair| read([pair[0], pair[1]]));
-        String::from_utf16(&pairs.collect::<Vec<u16>>()).ok().map(Cow::<str>::Owned)
+use tokio::io::AsyncReadExt;
+use zeroize::Zeroizing;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
+/// Size of one read. Most tokens, keys and certificates fit into one.
+const CHUNK_BYTES: usize = 8 << 10;
+
+/// Reads and decodes a text file of at most `bytes_max` bytes.
+pub async fn read_text(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<String>> {
+    let mut file = tokio::fs::File::open(path).await?;
+    let (mut bytes, mut chunk) = (Zeroizing::new(Vec::new()), Zeroizing::new(vec![0; CHUNK_BYTES]));
+    loop {
+        match file.read(&mut chunk).await? {
+            0 => return decode(&bytes),
+            count => append(&mut bytes, &chunk[..count], bytes_max)?,
+        }
+    }
+}
+
+/// The blocking form of [`read_text`].
+pub fn read_text_blocking(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<String>> {
+    decode(&read_bytes(path, bytes_max)?)
+}
+
+/// Reads a file that may be binary, such as a DER certificate.
+pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    read_bytes_from(File::open(path)?, bytes_max)
+}
+
+/// Reads `source` to its end. More than `bytes_max` bytes is an [`ErrorKind::FileTooLarge`] error.
+pub fn read_bytes_from(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    let (mut bytes, mut chunk) = (Zeroizing::new(Vec::new()), Zeroizing::new(vec![0; CHUNK_BYTES]));
+    loop {
+        match source.read(&mut chunk) {
+            Ok(0) => return Ok(bytes),
+            Ok(count) => append(&mut bytes, &chunk[..count], bytes_max)?,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn append(bytes: &mut Zeroizing<Vec<u8>>, chunk: &[u8], bytes_max: usize) -> io::Result<()> {
+    let length = bytes.len() + chunk.len();
+    if length > bytes_max {
+        let reason = format!("it is longer than {bytes_max} bytes; check that it is the right file");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, reason));
+    }
+    // A `Vec` that reallocates frees its old buffer without zeroizing it.
+    if length > bytes.capacity() {
+        let mut larger = Zeroizing::new(Vec::with_capacity(length.next_power_of_two()));
+        larger.extend_from_slice(bytes);
+        *bytes = larger;
+    }
+    bytes.extend_from_slice(chunk);
+    Ok(())
+}
+
+/// Decodes text and normalizes its line endings. Binary data is an [`ErrorKind::InvalidData`] error.
+pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
+    // Without a BOM, the zero byte of an initial ASCII character identifies UTF-16 and its byte order.
+    let text = match bytes {
+        [0xff, 0xfe, ..] | [1..=u8::MAX, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] => decode_utf16(bytes, u16::from_be_bytes),
+        _ => str::from_utf8(bytes).ok().and_then(|text| normalize(text.chars().map(Some), text.len())),
     };
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => std::str::from_utf8(rest).ok().map(Cow::Borrowed),
-        [0xff, 0xfe, rest @ ..] => units(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => units(rest, u16::from_be_bytes),
-        // Without a mark: configuration, requests and JSON begin with a character of ASCII, which has a zero byte there and nowhere else.
-        [1..=u8::MAX, 0, ..] => units(bytes, u16::from_le_bytes),
-        [0, 1..=u8::MAX, ..] => units(bytes, u16::from_be_bytes),
-        all => std::str::from_utf8(all).ok().map(Cow::Borrowed),
+    text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 or UTF-16 text; save it as UTF-8"))
+}
+
+fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<String>> {
+    // `echo >> FILE` appends a one-byte newline. Any other odd byte means that the file is truncated.
+    let (pairs, [] | [b'\n']) = bytes.as_chunks::<2>() else { return None };
+    let characters = char::decode_utf16(pairs.iter().copied().map(to_unit)).map(Result::ok);
+    // A UTF-16 code unit takes at most three bytes in UTF-8.
+    normalize(characters, pairs.len() * 3)
+}
+
+/// `capacity` must hold the whole result, so that the string never reallocates.
+fn normalize(characters: impl Iterator<Item = Option<char>>, capacity: usize) -> Option<Zeroizing<String>> {
+    let mut text = Zeroizing::new(String::with_capacity(capacity));
+    let mut follows_cr = false;
+    for character in characters {
+        match character? {
+            '\0' => return None,
+            '\r' => text.push('\n'),
+            '\n' if follows_cr => {}
+            // Concatenated files, such as a CA bundle, have a BOM at the start of each part.
+            BYTE_ORDER_MARK if text.is_empty() || text.ends_with('\n') => {}
+            other => text.push(other),
+        }
+        follows_cr = character == Some('\r');
+    }
+    Some(text)
+}
+
+/// Removes the line ending and any blank lines after a one-line value. Spaces in the value are kept.
+/// Text with a second non-blank line is returned unchanged.
+pub fn trim_trailing_blank_lines(text: &str) -> &str {
+    match text.split_once(['\r', '\n']) {
+        Some((value, rest)) if rest.trim().is_empty() => value,
+        _ => text,
     }
 }
 
@@ -23,22 +117,56 @@ pub fn read(bytes: &[u8]) -> Option<Cow<'_, str>> {
 mod tests {
     use super::*;
 
+    fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(to_bytes).collect()
+    }
+
     #[test]
-    fn each_form_is_read_with_and_without_a_mark() {
-        let wide = |read: fn(u16) -> [u8; 2], mark: &[u8]| {
-            [mark, &"a = \u{e9}\n".encode_utf16().flat_map(read).collect::<Vec<u8>>()].concat()
-        };
-        for bytes in [
-            "a = \u{e9}\n".into(),
-            "\u{feff}a = \u{e9}\n".into(),
-            wide(u16::to_le_bytes, &[0xff, 0xfe]),
-            wide(u16::to_be_bytes, &[0xfe, 0xff]),
-            wide(u16::to_le_bytes, &[]),
-            wide(u16::to_be_bytes, &[]),
-        ] {
-            assert_eq!(read(&bytes).as_deref(), Some("a = \u{e9}\n"), "{bytes:?}");
+    fn every_encoding_and_line_ending_gives_the_same_text() {
+        let expected = "a = \u{e9}\u{1f511}\n\n b \n";
+        for mark in ["", "\u{feff}"] {
+            for ending in ["\n", "\r\n", "\r"] {
+                let text = format!("{mark}{}", expected.replace('\n', ending));
+                for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()] {
+                    assert_eq!(*decode(&bytes).unwrap(), expected, "{bytes:?}");
+                }
+            }
         }
-        assert_eq!(read(b"").as_deref(), Some(""));
-        assert_eq!(read(&[0x30, 0x82, 0, 1, 7]), None, "DER");
+        assert_eq!(*decode(b"").unwrap(), "");
+        assert_eq!(*decode("\u{feff}a\r\n\u{feff}b\rc\n".as_bytes()).unwrap(), "a\nb\nc\n");
+        assert_eq!(*decode(b"\xff\xfea\0\n").unwrap(), "a");
+    }
+
+    #[test]
+    fn binary_and_truncated_input_is_rejected() {
+        let der = b"\x30\x82\0\x01\x07";
+        let utf32 = b"\xff\xfe\0\0a\0\0\0";
+        for bytes in [&der[..], utf32, b"1234\0", b"\xff\xfea\0b", b"\xff\xfe\0\xd8", b"caf\xe9"] {
+            assert_eq!(decode(bytes).unwrap_err().kind(), ErrorKind::InvalidData, "{bytes:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_over_the_bound_is_an_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "secret".repeat(CHUNK_BYTES);
+        std::fs::write(&file, &text).unwrap();
+        assert_eq!(*read_text(file.path(), text.len()).await.unwrap(), text);
+        assert_eq!(*read_text_blocking(file.path(), text.len()).unwrap(), text);
+        let too_few = text.len() - 1;
+        for result in [read_text(file.path(), too_few).await, read_text_blocking(file.path(), too_few)] {
+            let error = result.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::FileTooLarge);
+            assert!(!error.to_string().contains("secret"));
+        }
+        assert_eq!(read_bytes_from(io::repeat(b'a'), 10).unwrap_err().kind(), ErrorKind::FileTooLarge);
+    }
+
+    #[test]
+    fn a_value_keeps_its_spaces_and_loses_trailing_blank_lines() {
+        for text in [" a b ", " a b \n", " a b \r\n\r\n", " a b \n \t\n"] {
+            assert_eq!(trim_trailing_blank_lines(text), " a b ");
+        }
+        assert_eq!(trim_trailing_blank_lines("a\nb\n"), "a\nb\n");
     }
 }

@@ -65,7 +65,7 @@ impl ConnectionArgs {
         let token = token.or_else(|| set("CARRACK_TOKEN").or_else(|| set("CONSUL_HTTP_TOKEN")).map(str::to_owned));
         let token = token.map(|token| files::secret(&token)).transpose()?;
         let token = match (token, set("CONSUL_HTTP_TOKEN_FILE")) {
-            (None, Some(path)) => Some(files::text(path.as_ref())?.trim().to_owned()),
+            (None, Some(path)) => Some(files::secret_text(path.as_ref())?.trim().to_owned()),
             (token, _) => token,
         };
         let namespace = self.validated_namespace(environment)?;

@@ -1,9 +1,8 @@
 //! Files that commands read and write. A set of files is written beside its targets, synced, and renamed, so that none is ever half there.
 
 use std::{
-    borrow::Cow,
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, Read, Write},
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
@@ -13,11 +12,12 @@ use carrack_host::{
     keys::public::{NotPublic, expect_public},
     written_text,
 };
+use zeroize::Zeroizing;
 
 use super::error::CliError;
 
 /// The longest file that a command reads: a bundle of hundreds of roots is smaller.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+pub(super) const FILE_BYTES_MAX: usize = 4 << 20;
 /// The first byte of a certificate, request or key in DER. No text has the length behind it.
 const SEQUENCE: u8 = 0x30;
 /// Keys and certificates are for their owner.
@@ -29,23 +29,22 @@ const DIRECTORY_MODE: u32 = 0o700;
 pub const STANDARD_INPUT: &str = "-";
 
 /// The contents of a file, or standard input.
-pub fn read(path: &Path) -> Result<Vec<u8>, CliError> {
-    let failed = |source| CliError::File { action: "read", path: path.into(), source };
-    let mut bytes = Vec::new();
-    let opened: io::Result<Box<dyn Read>> = match path.to_str() {
-        Some(STANDARD_INPUT) => Ok(Box::new(io::stdin())),
-        _ => File::open(path).map(|file| Box::new(file) as Box<dyn Read>),
+fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
+    let bytes = match path.to_str() {
+        Some(STANDARD_INPUT) => written_text::read_bytes_from(io::stdin(), FILE_BYTES_MAX),
+        _ => written_text::read_bytes(path, FILE_BYTES_MAX),
     };
-    opened.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(failed)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(failed(io::Error::other(format!("it is longer than {FILE_BYTES_MAX} bytes"))));
-    }
-    Ok(bytes)
+    bytes.map_err(|source| CliError::File { action: "read", path: path.into(), source })
 }
 
-/// The text of a file, as editors and other systems save it: with a byte order mark, or in UTF-16.
+/// The decoded text of a file or of standard input, with LF line endings.
 pub fn text(path: &Path) -> Result<String, CliError> {
-    decoded(&read(path)?).ok_or_else(|| no_text(path))
+    secret_text(path).map(|mut text| std::mem::take(&mut *text))
+}
+
+/// Like [`text`], in a buffer that is zeroized on drop.
+pub fn secret_text(path: &Path) -> Result<Zeroizing<String>, CliError> {
+    written_text::decode(&read(path)?).map_err(|_| no_text(path))
 }
 
 /// The text of a file with public keys or certificates. One with a private key is refused before anything of it is sent.
@@ -75,26 +74,22 @@ pub fn within(path: &Path) -> Result<Vec<PathBuf>, CliError> {
 
 /// A secret as it was given, or that of the file behind an `@`.
 pub fn secret(given: &str) -> Result<String, CliError> {
-    let read = given.strip_prefix('@').map(|path| text(path.as_ref())).transpose()?;
-    Ok(read.as_deref().unwrap_or(given).trim().to_owned())
+    let read = given.strip_prefix('@').map(|path| secret_text(path.as_ref())).transpose()?;
+    Ok(read.as_deref().map_or(given, String::as_str).trim().to_owned())
 }
 
 /// The PEM in a file; the DER that a block of this label would hold is read too.
 pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
     let bytes = read(path)?;
-    match decoded(&bytes) {
-        Some(text) => Ok(text),
-        None if bytes.first() == Some(&SEQUENCE) => Ok(encode(label, &Der::from(bytes))),
-        None => Err(no_text(path)),
+    match written_text::decode(&bytes) {
+        Ok(mut text) => Ok(std::mem::take(&mut *text)),
+        Err(_) if bytes.first() == Some(&SEQUENCE) => Ok(encode(label, &Der::from(bytes.to_vec()))),
+        Err(_) => Err(no_text(path)),
     }
 }
 
 fn no_text(path: &Path) -> CliError {
     CliError::usage(format!("the file {} is no text", path.display()), "save it as text in UTF-8")
-}
-
-fn decoded(bytes: &[u8]) -> Option<String> {
-    written_text::read(bytes).map(Cow::into_owned)
 }
 
 /// Writes files, by name, into a directory, which is made if it is missing; all are on the disk before the first takes its place.
@@ -137,7 +132,7 @@ mod tests {
         write_all(&target, &[("a.key".into(), b"old"), ("a.pem".into(), b"old")]).expect("they are written");
         let written = write_all(&target, &[("a.key".into(), b"new")]).expect("it is written");
         assert_eq!(written, [target.join("a.key")]);
-        assert_eq!(read(&written[0]).expect("it is read"), b"new");
+        assert_eq!(*read(&written[0]).expect("it is read"), b"new");
         let mode = fs::metadata(&written[0]).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o777, FILE_MODE);
         let names = fs::read_dir(&target).expect("it is listed").count();

@@ -146,7 +146,7 @@ fn address_towards(server: &str) -> Option<IpAddr> {
 
 pub(super) fn token_text(text: &str) -> Result<String, CliError> {
     let Some(path) = text.strip_prefix('@') else { return Ok(text.trim().into()) };
-    let token = files::text(path.as_ref())?;
+    let token = files::secret_text(path.as_ref())?;
     match token.trim() {
         token if token.len() <= TOKEN_TEXT_BYTES_MAX && !token.is_empty() => Ok(token.into()),
         _ => Err(CliError::usage(

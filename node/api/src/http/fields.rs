@@ -19,8 +19,8 @@ pub struct Fields {
 
 /// The JSON of a body, which may be a file as an editor has saved it.
 pub fn json(body: &[u8]) -> Result<Value, HttpError> {
-    let text = written_text::read(body);
-    serde_json::from_slice(text.as_deref().map_or(body, str::as_bytes)).map_err(|error| {
+    let text = written_text::decode(body).ok();
+    serde_json::from_slice(text.as_ref().map_or(body, |text| text.as_bytes())).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         HttpError::BadBody(format!("the body is not JSON (line {line}, column {column})"))
     })

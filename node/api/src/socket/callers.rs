@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -15,6 +14,7 @@ use carrack_host::{
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
     log,
+    written_text::read_text_blocking,
 };
 use carrack_outside::platform::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::RightsTold};
@@ -169,11 +169,12 @@ impl Callers {
         match &self.proof {
             CallerProof::Kernel { method } => self.log_in_by_kernel(method, caller).await,
             CallerProof::Platform { method, token_file } => {
-                let shown = read_token(token_file).map_err(|error| {
+                // Read for each login, because the platform rotates the token.
+                let token = read_text_blocking(token_file, TOKEN_BYTES_MAX).map_err(|error| {
                     let file = token_file.display();
                     NoIdentity::Unavailable(format!("cannot read what the platform has signed in {file}: {error}"))
                 })?;
-                self.log_in_by_platform(method, &shown).await
+                self.log_in_by_platform(method, token.trim()).await
             }
         }
     }
@@ -220,14 +221,6 @@ impl Callers {
             _ => Err(unavailable(text.into_owned())),
         }
     }
-}
-
-/// What the platform has signed. It is read each time: the platform replaces it before it ends.
-fn read_token(file: &PathBuf) -> std::io::Result<String> {
-    let most = u64::try_from(TOKEN_BYTES_MAX).unwrap_or(u64::MAX);
-    let mut text = String::new();
-    std::io::Read::read_to_string(&mut std::io::Read::take(fs::File::open(file)?, most), &mut text)?;
-    Ok(text.trim().to_owned())
 }
 
 fn refused(status: Status) -> NoIdentity {

@@ -1,10 +1,7 @@
 //! File, environment and flags, laid over each other: a flag beats a variable, a variable beats the file, the file beats the default.
 
 use std::{
-    borrow::Cow,
     collections::BTreeMap,
-    fs,
-    io::{self, Read},
     path::{Path, PathBuf},
 };
 
@@ -18,7 +15,7 @@ use super::{
 use crate::written_text;
 
 /// The longest configuration file: a complete one with comments has about 4 KiB.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// It looks like a space, and is none for TOML.
 const NO_BREAK_SPACE: char = '\u{a0}';
@@ -195,19 +192,7 @@ fn list(key: &Key, value: &toml::Value) -> Option<String> {
 
 fn read_table(path: &Path) -> Result<toml::Table, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.into(), source };
-    let file = fs::File::open(path).map_err(unreadable)?;
-    let bytes = file.metadata().map_err(unreadable)?.len();
-    if bytes > FILE_BYTES_MAX {
-        return Err(ConfigError::TooLong { path: path.into(), bytes, bytes_max: FILE_BYTES_MAX });
-    }
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(unreadable)?;
-    let text = written_text::read(&bytes).map(Cow::into_owned);
-    let mut text = text.ok_or_else(|| unreadable(io::Error::other("it is no text: save it as text in UTF-8")))?;
-    // Old editors end lines with a carriage return alone, which TOML does not know.
-    if !text.contains('\n') {
-        text = text.replace('\r', "\n");
-    }
+    let text = written_text::read_text_blocking(path, FILE_BYTES_MAX).map_err(unreadable)?;
     text.parse().map_err(|error: toml::de::Error| {
         let span = error.span().unwrap_or_default();
         let before = text.get(..span.start).unwrap_or_default();

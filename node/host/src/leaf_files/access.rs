@@ -1,20 +1,17 @@
 //! Who may read the files: their owner and their mode. The key is among them, so that nobody else may, whatever is asked for.
 
-use std::{
-    fmt, fs,
-    io::{self, Read},
-    os::unix::fs::chown,
-    path::Path,
-    str::FromStr,
-};
+use std::{fmt, io, os::unix::fs::chown, path::Path, str::FromStr};
 
 use carrack_authority::given::Given;
+use zeroize::Zeroizing;
+
+use crate::written_text::read_text_blocking;
 
 /// The users and groups of this machine, as text.
 const USERS: &str = "/etc/passwd";
 const GROUPS: &str = "/etc/group";
 /// The longest of these that is read.
-const ACCOUNTS_BYTES_MAX: u64 = 4 << 20;
+const ACCOUNTS_BYTES_MAX: usize = 64 << 20;
 /// What no file with a key gives to anybody: to run it, to write it as a group, and anything at all to others.
 const NEVER: u32 = 0o137;
 const OWNER_READS: u32 = 0o400;
@@ -95,10 +92,8 @@ fn name_of(number: u32, file: &'static str) -> Option<String> {
     })
 }
 
-fn accounts(file: &'static str) -> io::Result<String> {
-    let mut accounts = String::new();
-    fs::File::open(file)?.take(ACCOUNTS_BYTES_MAX).read_to_string(&mut accounts)?;
-    Ok(accounts)
+fn accounts(file: &'static str) -> io::Result<Zeroizing<String>> {
+    read_text_blocking(Path::new(file), ACCOUNTS_BYTES_MAX)
 }
 
 /// The mode of files that hold a key.

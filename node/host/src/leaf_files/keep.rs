@@ -1,7 +1,7 @@
 //! The loop that keeps the files of one leaf fresh: it waits for the next leaf, writes it, tells the program, and says what goes wrong. Whatever
 //! does, the files of before stay.
 
-use std::{error::Error, fs, sync::Arc, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 
 use carrack_authority::{
     time::Timestamp,
@@ -21,7 +21,7 @@ use super::{
     pkcs12::Pkcs12Error,
     troubles::{Of, Troubles},
 };
-use crate::{jitter::up_to_half, log};
+use crate::{jitter::up_to_half, log, written_text::read_text_blocking};
 
 /// The first pause after a leaf or its files failed; it doubles.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const TELL_AGAIN_MAX: Duration = Duration::from_secs(3600);
 /// The least time between two tellings, while the files change at once: HAProxy misses a signal that comes while it still begins anew.
 const TELL_APART: Duration = Duration::from_secs(10);
 /// The longest password file.
-const PASSWORD_BYTES_MAX: u64 = 1024;
+const PASSWORD_BYTES_MAX: usize = 64 << 10;
 
 /// Where the leaves of the files come from.
 pub trait LeafFeed: Send {
@@ -158,9 +158,7 @@ impl KeptFiles {
     fn password(&self) -> Result<Option<Zeroizing<String>>, FilesError> {
         let Some(path) = &self.settings.pkcs12_password_file else { return Ok(None) };
         let failed = |source| FilesError::Io { action: "read the password in", path: path.clone(), source };
-        let mut text = Zeroizing::new(String::new());
-        let file = fs::File::open(path).map_err(failed)?;
-        std::io::Read::read_to_string(&mut std::io::Read::take(file, PASSWORD_BYTES_MAX), &mut text).map_err(failed)?;
+        let text = read_text_blocking(path, PASSWORD_BYTES_MAX).map_err(failed)?;
         Ok(Some(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())))
     }
 
@@ -208,7 +206,8 @@ impl KeptFiles {
 
     /// The end of the leaf that an earlier run has left.
     fn end_of_files(&self) -> Option<Timestamp> {
-        let text = fs::read_to_string(self.settings.directory.join(leaf_file(&self.settings.service))).ok()?;
+        let path = self.settings.directory.join(leaf_file(&self.settings.service));
+        let text = read_text_blocking(&path, pem::PEM_BYTES_MAX).ok()?;
         let certificates = pem::decode_certificates(&text).ok()?;
         CertificateFacts::read(certificates.first()?.as_bytes()).ok().map(|facts| facts.not_after)
     }

@@ -2,8 +2,7 @@
 
 use std::{
     ffi::OsString,
-    fmt, fs,
-    io::{self, Read},
+    fmt, io,
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
     str::FromStr,
@@ -16,6 +15,8 @@ use rustix::{
 };
 use tokio::{process::Command, time::timeout};
 
+use crate::written_text::read_text_blocking;
+
 /// A command that takes longer is ended, with all that it has started.
 const RUNS_WITHIN: Duration = Duration::from_secs(60);
 /// What only a shell understands. A quoted one is refused too: nobody needs it as an argument.
@@ -23,7 +24,7 @@ const OF_SHELLS: [&str; 7] = ["&&", "||", "|", "&", ">", ">>", "<"];
 /// How the variables begin that may hold tokens of ours.
 const OWN_VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];
 /// A process id and what some programs write behind it: `postmaster.pid` has eight lines.
-const PID_FILE_BYTES_MAX: u64 = 4096;
+const PID_FILE_BYTES_MAX: usize = 4096;
 /// The signals by which programs read their files again, or begin anew.
 const SIGNALS: [(&str, Signal); 6] = [
     ("HUP", Signal::HUP),
@@ -183,8 +184,7 @@ impl SignalTo {
 }
 
 fn first_line(path: &Path) -> io::Result<String> {
-    let mut text = String::new();
-    fs::File::open(path)?.take(PID_FILE_BYTES_MAX).read_to_string(&mut text)?;
+    let text = read_text_blocking(path, PID_FILE_BYTES_MAX)?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 

@@ -3,4 +3,3 @@
 pub mod api;
 pub mod kubernetes;
 pub mod remote;
-pub(crate) mod text_file;

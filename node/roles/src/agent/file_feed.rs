@@ -1,17 +1,14 @@
 //! The leaves of the files that an agent keeps: those that it serves on its port too, by the right of a token on this host.
 
-use std::{
-    io::{self, Read},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_authority::{id::Serial, key::Der, spiffe::Name};
-use carrack_host::leaf_files::{Contents, LeafFeed, copy_of};
+use carrack_host::{
+    leaf_files::{Contents, LeafFeed, copy_of},
+    written_text::read_text_blocking,
+};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
-use zeroize::Zeroizing;
 
 use super::{
     followed::{Followed, UnknownError},
@@ -23,8 +20,8 @@ use crate::server::desk::IssueError;
 const TOLD_WITHIN: Duration = Duration::from_secs(10);
 /// The longest pause between two looks. Each says that the leaf and the token are still in use.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
-/// A secret has 36 characters.
-const TOKEN_BYTES_MAX: u64 = 256;
+/// A secret has 36 characters. The rest allows for UTF-16 and blank lines.
+const TOKEN_BYTES_MAX: usize = 4096;
 
 /// Why there is no leaf for the files.
 #[derive(Debug, thiserror::Error)]
@@ -56,10 +53,8 @@ pub struct FileFeed {
 impl FileFeed {
     /// The secret of the token. It is read each time: whoever replaces the token replaces the file.
     fn secret(&self) -> Result<Uuid, FileFeedError> {
-        let mut text = Zeroizing::new(String::new());
-        let read = std::fs::File::open(&self.token_file);
-        let read = read.and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_string(&mut text));
-        read.map_err(|error| FileFeedError::NotRead(self.token_file.clone(), error))?;
+        let text = read_text_blocking(&self.token_file, TOKEN_BYTES_MAX);
+        let text = text.map_err(|error| FileFeedError::NotRead(self.token_file.clone(), error))?;
         Uuid::try_parse(text.trim()).map_err(|_| FileFeedError::NoToken(self.token_file.clone()))
     }
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_host::{config::agent::SOCKET_PATH_BYTES_MAX, keys::sealing::Sealer};
+use carrack_host::{config::agent::SOCKET_PATH_BYTES_MAX, keys::sealing::Sealer, written_text::read_text_blocking};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -113,8 +113,8 @@ impl Dev {
 
     fn read(&self, name: &str) -> Result<Option<Zeroizing<String>>, DevError> {
         let path = self.directory.join(name);
-        match std::fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(Zeroizing::new(text))),
+        match read_text_blocking(&path, files::FILE_BYTES_MAX) {
+            Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(DevError::File { path, source }),
         }

@@ -6,6 +6,7 @@ use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain
 use carrack_host::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     tls::workload::{Verified, Workload, shake_hands},
+    written_text::read_text_blocking,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -125,7 +126,7 @@ impl Dev {
     fn workload(&self, service: &str, trust_domain: &TrustDomain) -> Result<Workload, DevError> {
         let file = |name: &str| -> Result<Zeroizing<String>, DevError> {
             let path = self.directory.join(service).join(name);
-            std::fs::read_to_string(&path).map(Zeroizing::new).map_err(|source| DevError::File { path, source })
+            read_text_blocking(&path, files::FILE_BYTES_MAX).map_err(|source| DevError::File { path, source })
         };
         let key = AwsLcKeyMaker.import(&file(&format!("{service}.key"))?);
         let key = key.map_err(|error| DevError::Handshake(Box::new(error)))?;

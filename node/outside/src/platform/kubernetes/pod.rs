@@ -6,12 +6,11 @@ use std::{
 };
 
 use carrack_authority::x509::pem::PEM_BYTES_MAX;
-use carrack_host::log;
+use carrack_host::{log, written_text::read_text};
 use jsonwebtoken::decode_header;
 use zeroize::Zeroizing;
 
 use super::{TOKEN_BYTES_MAX, Trouble, settings::base_url};
-use crate::platform::text_file::read_text;
 
 /// Where every pod has its token and the cluster's CA, unless it has opted out.
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

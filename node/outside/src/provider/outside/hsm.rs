@@ -10,7 +10,10 @@ use carrack_authority::{
     spiffe::TrustDomain,
     x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr},
 };
-use carrack_host::keys::serial::random_serial;
+use carrack_host::{
+    keys::serial::random_serial,
+    written_text::{read_text, trim_trailing_blank_lines},
+};
 use carrack_pkcs11::{Hsm, HsmError, HsmKey, Place};
 use carrack_raft::{
     error_chain::chain_of,
@@ -22,10 +25,7 @@ use tokio::sync::{Semaphore, oneshot};
 use zeroize::Zeroizing;
 
 use super::{OutsidePorts, secret::Secret};
-use crate::{
-    platform::text_file::read_text,
-    provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, certificate_error, signing},
-};
+use crate::provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, certificate_error, signing};
 
 /// How many calls an HSM may have open: one that hangs takes a thread for each.
 const CALLS_MAX: usize = 4;
@@ -115,18 +115,19 @@ impl HsmProvider {
     }
 
     async fn pin(&self) -> Result<Zeroizing<String>, ProviderError> {
-        match &self.settings.pin {
+        let text = match &self.settings.pin {
             Pin::Unset => Err(self.refused("it has no PIN".into())),
             Pin::Text(pin) => Ok(Zeroizing::new(pin.expose().to_owned())),
             Pin::File(path) => {
                 let text = read_text(path.as_ref(), PIN_BYTES_MAX).await;
-                let text = text.map_err(|error| self.refused(format!("PinFile {path} cannot be read: {error}")))?;
-                Ok(Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned()))
+                text.map_err(|error| self.refused(format!("PinFile {path} cannot be read: {error}")))
             }
             Pin::Variable(name) => std::env::var(name).map(Zeroizing::new).map_err(|_| {
                 self.refused(format!("the variable {name} with its PIN is not in this server's environment: each server of the primary needs it, because each may lead"))
             }),
-        }
+        }?;
+        // A variable that is filled from a Kubernetes Secret often ends with a newline too.
+        Ok(Zeroizing::new(trim_trailing_blank_lines(&text).to_owned()))
     }
 
     /// Does something with the HSM on a thread of its own: its calls block, and nothing interrupts them.

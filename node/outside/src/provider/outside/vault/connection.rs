@@ -9,6 +9,7 @@ use std::{
 };
 
 use carrack_authority::x509::pem::{self, PEM_BYTES_MAX};
+use carrack_host::written_text::read_text;
 use reqwest::{
     Certificate, Identity, Method, Url,
     dns::{Addrs, Name, Resolve, Resolving},
@@ -20,10 +21,7 @@ use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use super::settings::VaultSettings;
-use crate::platform::{
-    remote::{body_of, failed},
-    text_file::read_text,
-};
+use crate::platform::remote::{body_of, failed};
 
 /// How long one request may take: a server that is sealed or far away is not waited for.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(8);

@@ -1,0 +1,67 @@
+//! Production code reads files only through `carrack_host::written_text`, which bounds and decodes them.
+
+use super::scan::tokens;
+
+/// Token sequences that open or read a file or standard input.
+const READS: [&[&str]; 9] = [
+    &["fs", ":", ":", "read"],
+    &["read_to_string"],
+    &["File", ":", ":", "open"],
+    &["File", ":", ":", "open_buffered"],
+    &[".", "read", "(", "true", ")"],
+    &["stdin", "(", ")"],
+    &["from_pem_file"],
+    &["pem_file_iter"],
+    &["fs", ":", ":", "{", "read"],
+];
+
+/// Files that may read directly, each with its number of reads and the reason.
+const ALLOWED: [(&str, usize, &str); 5] = [
+    ("node/host/src/written_text.rs", 2, "the reader itself"),
+    ("node/host/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
+    ("node/host/src/data_directory/place.rs", 2, "carrack's own lock file"),
+    ("node/host/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
+    ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
+];
+
+/// The `raft` crate is not checked: it reads only its own log and snapshots.
+fn is_production(path: &str) -> bool {
+    let is_test = path.split('/').any(|part| matches!(part, "tests" | "tests.rs" | "testing.rs" | "printed.rs"));
+    !is_test && ["authority/", "federation/", "node/", "proto/src/"].iter().any(|folder| path.starts_with(folder))
+}
+
+/// Direct reads in a source file, unless they match its entry in the allow-list.
+pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
+    if !is_production(path) {
+        return Vec::new();
+    }
+    let tokens = tokens(source.split("#[cfg(test)]\nmod tests {").next().unwrap_or(source));
+    let texts: Vec<&str> = tokens.iter().map(|token| token.text).collect();
+    let reads = (0..texts.len()).filter(|&start| READS.iter().any(|read| texts[start..].starts_with(read)));
+    let lines: Vec<usize> = reads.map(|start| tokens[start].line).collect();
+    match ALLOWED.iter().find(|(allowed, ..)| *allowed == path) {
+        Some((_, count, _)) if *count == lines.len() => Vec::new(),
+        Some((_, count, reason)) => {
+            vec![format!("{path}: expected {count} direct reads ({reason}), found lines {lines:?}")]
+        }
+        None => {
+            lines.iter().map(|line| format!("{path}:{line}: read files with `carrack_host::written_text`")).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn direct_reads_are_reported_in_production_code_only() {
+        for source in ["fs::read(path)", "tokio::fs::read_to_string(path)", "File::open(path)", "io::stdin()"] {
+            assert_eq!(violations("node/src/a.rs", source).len(), 1, "{source}");
+            assert!(violations("node/src/tests/a.rs", source).is_empty());
+            assert!(violations("node/src/a.rs", &format!("#[cfg(test)]\nmod tests {{ {source} }}")).is_empty());
+        }
+        assert!(violations("node/src/a.rs", "fs::read_dir(path); // File::open").is_empty());
+        assert_eq!(violations("node/src/cli/files.rs", &"File::open(path);".repeat(3)).len(), 1);
+    }
+}
