@@ -17,6 +17,7 @@ pub mod open_files;
 #[cfg(test)]
 mod printed;
 pub mod telemetry;
+pub mod terminal_text;
 pub mod tls;
 pub mod toml_nesting;
 pub mod written_text;

@@ -15,7 +15,7 @@ use super::{
     client::Client,
     error::CliError,
     files::{self, STANDARD_INPUT},
-    output::{Format, Output, or_dash, visible},
+    output::{Fact, Format, Output, or_dash, visible},
     scope::{Spelling, outside_namespace},
     token::duration_text,
 };
@@ -297,16 +297,16 @@ fn print_new_token_as(
 
 fn print_token(token: AclToken, spelling: Spelling, output: &mut Output<'_>) -> Result<(), CliError> {
     output.facts([
-        ("AccessorID", Some(token.accessor_id.clone())),
-        ("SecretID", Some(token.secret_id.clone()).filter(|secret| !secret.is_empty())),
-        ("Namespace", token.namespace.clone()),
-        ("Description", Some(token.description.clone()).filter(|text| !text.is_empty())),
-        ("Policies", some_lines(link_names(token.policies.as_deref()))),
-        ("Roles", some_lines(link_names(token.roles.as_deref()))),
-        ("Services", some_lines(services(token.service_identities.as_deref(), token.namespace.as_deref(), spelling))),
-        ("Nodes", some_lines(nodes(token.node_identities.as_deref()))),
-        ("Made", Some(token.create_time).filter(|time| !time.is_empty())),
-        ("Valid until", token.expiration_time),
+        Fact::new("AccessorID", Some(token.accessor_id.clone())),
+        Fact::new("SecretID", Some(token.secret_id.clone()).filter(|secret| !secret.is_empty())),
+        Fact::new("Namespace", token.namespace.clone()),
+        Fact::new("Description", Some(token.description.clone()).filter(|text| !text.is_empty())),
+        Fact::list("Policies", link_names(token.policies.as_deref())),
+        Fact::list("Roles", link_names(token.roles.as_deref())),
+        Fact::list("Services", services(token.service_identities.as_deref(), token.namespace.as_deref(), spelling)),
+        Fact::list("Nodes", nodes(token.node_identities.as_deref())),
+        Fact::new("Made", Some(token.create_time).filter(|time| !time.is_empty())),
+        Fact::new("Valid until", token.expiration_time),
     ])
 }
 
@@ -340,10 +340,6 @@ pub(super) fn print_list<const COLUMNS: usize>(
         true => output.table_of_namespaces(headings, rows),
         false => output.table(headings, rows.map(|(_, row)| row)),
     }
-}
-
-pub(super) fn some_lines(lines: Vec<String>) -> Option<String> {
-    Some(lines.join("\n")).filter(|lines| !lines.is_empty())
 }
 
 impl PolicyCommand {
@@ -415,12 +411,13 @@ fn print_policy(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
     }
     let policy: AclPolicy = client.typed("/v1/acl/policy", answer)?;
     output.facts([
-        ("ID", Some(policy.id)),
-        ("Name", Some(policy.name)),
-        ("Description", Some(policy.description).filter(|text| !text.is_empty())),
-        ("Datacenters", some_lines(policy.datacenters.unwrap_or_default())),
+        Fact::new("ID", Some(policy.id)),
+        Fact::new("Name", Some(policy.name)),
+        Fact::new("Description", Some(policy.description).filter(|text| !text.is_empty())),
+        Fact::list("Datacenters", policy.datacenters.unwrap_or_default()),
     ])?;
-    output.line(&format!("\n{}", visible(policy.rules.trim_end())))?;
+    output.line("")?;
+    output.indented(policy.rules.trim_end())?;
     policy.warnings.iter().try_for_each(|warning| output.line(&format!("\nwarning: {}", visible(warning))))
 }
 

@@ -4,12 +4,12 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::{
-    acl::{deleted, print_list, some_lines},
+    acl::{deleted, print_list},
     acl_grants::{GrantArgs, change, link_names, nodes, services},
     api::{AclRole, segment},
     client::Client,
     error::CliError,
-    output::{Format, Output, or_dash},
+    output::{Fact, Format, Output, or_dash},
     scope::Spelling,
 };
 
@@ -111,12 +111,12 @@ async fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Resu
     let role: AclRole = client.typed("/v1/acl/role", answer)?;
     let spelling = Spelling::for_user(client).await;
     output.facts([
-        ("ID", Some(role.id)),
-        ("Name", Some(role.name)),
-        ("Description", Some(role.description).filter(|text| !text.is_empty())),
-        ("Policies", some_lines(link_names(role.policies.as_deref()))),
-        ("Services", some_lines(services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling))),
-        ("Nodes", some_lines(nodes(role.node_identities.as_deref()))),
+        Fact::new("ID", Some(role.id)),
+        Fact::new("Name", Some(role.name)),
+        Fact::new("Description", Some(role.description).filter(|text| !text.is_empty())),
+        Fact::list("Policies", link_names(role.policies.as_deref())),
+        Fact::list("Services", services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling)),
+        Fact::list("Nodes", nodes(role.node_identities.as_deref())),
     ])
 }
 

@@ -259,11 +259,12 @@ async fn revoke(
     client.write(ISSUER_REVOCATION, &json!({ "IssuerID": issuer, "Reason": reason, "Force": force })).await?;
     match output.format() {
         Format::Json => output.json(&json!({ "Revoked": issuer })),
-        Format::Table => output.line(&format!(
-            "The issuer {} is revoked in every datacenter: it signs nothing more, its server creates another one, and agents renew its leaves.\n\
-             Until its root is replaced, `authorize` denies every request without ClientCert.",
-            visible(issuer)
-        )),
+        Format::Table => {
+            output.line(&format!(
+                "The issuer {issuer} is revoked in every datacenter: it signs nothing more, its server creates another one, and agents renew its leaves."
+            ))?;
+            output.line("Until its root is replaced, `authorize` denies every request without ClientCert.")
+        }
     }
 }
 

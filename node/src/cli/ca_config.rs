@@ -40,7 +40,13 @@ pub(super) fn show_configuration(answer: &Value, output: &mut Output<'_>) -> Res
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let provider = answer.get("Provider").map(|provider| ["Provider".to_owned(), text(provider)]);
     let config = in_effect(answer).as_object().into_iter().flatten();
-    let rows = config.map(|(key, value)| [key.clone(), text(value)]);
+    // A PEM value continues in rows that have no key.
+    let rows = config.flat_map(|(key, value)| {
+        let keys = std::iter::once(key.clone()).chain(std::iter::repeat(String::new()));
+        keys.zip(text(value).trim_end().split('\n'))
+            .map(|(key, line)| [key, line.trim_end().to_owned()])
+            .collect::<Vec<_>>()
+    });
     output.table(["Key", "Value"], provider.into_iter().chain(rows))
 }
 

@@ -1,9 +1,13 @@
 //! Why a command failed, said to a person: what happened, to what, why, and what to do next. Exit code 2: the command was used wrongly.
 
-use std::{error::Error, fmt::Write as _, io, path::PathBuf};
+use std::{error::Error, io, path::PathBuf};
 
 use carrack_assembly::{AgentStartError, StartError};
-use carrack_host::{config::ConfigError, keys::secret::KeyError};
+use carrack_host::{
+    config::ConfigError,
+    keys::secret::KeyError,
+    terminal_text::{multi_line, single_line, with_continuation_marks},
+};
 use carrack_raft::error_chain::chain_of;
 use carrack_roles::proxy::ProxyError;
 
@@ -251,17 +255,23 @@ impl CliError {
 
     /// The whole text for a person: the error, what caused it, what to do next.
     pub fn report(&self) -> String {
+        self.redacted_report(str::to_owned)
+    }
+
+    /// Like [`Self::report`]. `redact` runs before the sanitizer, which would alter the secrets that it searches for.
+    pub(super) fn redacted_report(&self, redact: impl Fn(&str) -> String) -> String {
         let kind = if matches!(self, Self::Absent { .. }) { "note" } else { "error" };
-        let mut text = format!("{kind}: {self}\n");
-        let mut cause = self.source();
-        while let Some(error) = cause {
-            // Writing to a string cannot fail.
-            let _ = writeln!(text, "  because: {error}");
-            cause = error.source();
-        }
-        if let Some(next) = self.next() {
-            let _ = writeln!(text, "  next: {next}");
-        }
+        let sanitize = match self {
+            // One problem per line, each sanitized already.
+            Self::Config(ConfigError::Problems(_)) => multi_line,
+            // A server's response may include a policy or a manifest to apply.
+            Self::Refused { .. } => with_continuation_marks,
+            _ => single_line,
+        };
+        let mut text = format!("{kind}: {}\n", sanitize(&redact(&self.to_string())));
+        let causes = std::iter::successors(self.source(), |&error| error.source());
+        let details = causes.map(|cause| ("because", cause.to_string())).chain(self.next().map(|next| ("next", next)));
+        text.extend(details.map(|(label, detail)| format!("  {label}: {}\n", single_line(&redact(&detail)))));
         text
     }
 }

@@ -9,7 +9,10 @@ use x509_parser::{
     public_key::PublicKey,
 };
 
-use super::{error::CliError, output::Output};
+use super::{
+    error::CliError,
+    output::{Fact, Output},
+};
 
 /// What is said of broken PEM: the parser's own words show the line, which may hold a key.
 pub(super) const NOT_PEM: &str = "it is not whole PEM: BEGIN, END and what stands between them must be on lines of their own, and each block needs its end";
@@ -115,18 +118,18 @@ impl Certificate {
             (false, _) => "leaf".into(),
         };
         output.facts([
-            ("Subject", Some(self.subject.clone())),
-            ("Names", Some(self.names.join("\n")).filter(|names| !names.is_empty())),
-            ("Role", Some(role)),
-            ("Issuer", Some(self.issuer.clone())),
-            ("Serial", Some(self.serial_number.clone())),
-            ("Valid from", Some(self.not_before.clone())),
-            ("Valid until", Some(self.not_after.clone())),
-            ("Key", Some(self.key.clone())),
-            ("Key usage", Some(self.key_usage.join(", ")).filter(|usage| !usage.is_empty())),
-            ("Key id", self.subject_key_id.clone()),
-            ("Signed by key", self.authority_key_id.clone()),
-            ("SHA-256", Some(self.sha256.clone())),
+            Fact::new("Subject", Some(self.subject.clone())),
+            Fact::list("Names", self.names.clone()),
+            Fact::new("Role", Some(role)),
+            Fact::new("Issuer", Some(self.issuer.clone())),
+            Fact::new("Serial", Some(self.serial_number.clone())),
+            Fact::new("Valid from", Some(self.not_before.clone())),
+            Fact::new("Valid until", Some(self.not_after.clone())),
+            Fact::new("Key", Some(self.key.clone())),
+            Fact::new("Key usage", Some(self.key_usage.join(", ")).filter(|usage| !usage.is_empty())),
+            Fact::new("Key id", self.subject_key_id.clone()),
+            Fact::new("Signed by key", self.authority_key_id.clone()),
+            Fact::new("SHA-256", Some(self.sha256.clone())),
         ])
     }
 }

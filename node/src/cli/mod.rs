@@ -62,6 +62,7 @@ use std::{
     process::ExitCode,
 };
 
+use carrack_host::terminal_text::{multi_line, with_continuation_marks};
 use clap::{Parser, Subcommand};
 
 #[cfg(test)]
@@ -188,6 +189,7 @@ pub fn run(
 ) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let given: Vec<String> = arguments.iter().skip(1).map(|it| it.to_string_lossy().into_owned()).collect();
+    let redact = |text: &str| without_secrets(text, &given, environment);
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) => {
@@ -197,7 +199,7 @@ pub fn run(
             let _ = if is_help {
                 output.write_all(text.as_bytes())
             } else {
-                errors.write_all(without_secrets(&text, &given, environment).as_bytes())
+                errors.write_all(sanitize_usage_error(&error, &redact(&text)).as_bytes())
             };
             return ExitCode::from(if is_help { 0 } else { 2 });
         }
@@ -210,10 +212,18 @@ pub fn run(
         Err(error @ CliError::Problems) => ExitCode::from(error.exit_code()),
         Err(error) => {
             // Nobody is left to tell if this fails.
-            let _ = errors.write_all(without_secrets(&error.report(), &given, environment).as_bytes());
+            let _ = errors.write_all(error.redacted_report(redact).as_bytes());
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// clap quotes the rejected argument verbatim. If that has a line break, its lines cannot be told apart from clap's own.
+fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
+    let quotes_line_break = error
+        .context()
+        .any(|(_, value)| matches!(value, clap::error::ContextValue::String(quoted) if quoted.contains('\n')));
+    if quotes_line_break { format!("{}\n", with_continuation_marks(text)) } else { multi_line(text) }
 }
 
 fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -224,11 +234,11 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         Ok(if class == NamespaceClass::Scoped { client } else { client.unscoped() })
     };
     match &cli.command {
-        Command::Dev(arguments) => run::dev(arguments, output.writer()),
-        Command::Server(arguments) => run::server(arguments, output.writer()),
+        Command::Dev(arguments) => run::dev(arguments, &mut output.writer()),
+        Command::Server(arguments) => run::server(arguments, &mut output.writer()),
         Command::Agent(arguments) if arguments.command.is_none() => {
             let token = arguments.log_in(connect)?;
-            run::agent(arguments, token.as_ref(), output.writer())
+            run::agent(arguments, token.as_ref(), &mut output.writer())
         }
         Command::Config(command) => command.run(output),
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),

@@ -5,12 +5,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    acl::some_lines,
     acl_grants::{by_name, link_names},
     api::{AclLink, segment},
     client::Client,
     error::CliError,
-    output::{Format, Output, or_dash},
+    output::{Fact, Format, Output, or_dash},
 };
 
 const NAMESPACES: &str = "/v1/namespaces";
@@ -167,15 +166,15 @@ fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(),
     output.facts(facts(namespace))
 }
 
-fn facts(namespace: Namespace) -> [(&'static str, Option<String>); 6] {
+fn facts(namespace: Namespace) -> [Fact; 6] {
     let defaults = namespace.acls.unwrap_or_default();
     [
-        ("Name", Some(namespace.name)),
-        ("Description", Some(namespace.description).filter(|text| !text.is_empty())),
-        ("Default policies", some_lines(link_names(defaults.policy_defaults.as_deref()))),
-        ("Default roles", some_lines(link_names(defaults.role_defaults.as_deref()))),
-        ("Deleted", namespace.deleted_at),
-        ("Warning", namespace.warning),
+        Fact::new("Name", Some(namespace.name)),
+        Fact::new("Description", Some(namespace.description).filter(|text| !text.is_empty())),
+        Fact::list("Default policies", link_names(defaults.policy_defaults.as_deref())),
+        Fact::list("Default roles", link_names(defaults.role_defaults.as_deref())),
+        Fact::new("Deleted", namespace.deleted_at),
+        Fact::new("Warning", namespace.warning),
     ]
 }
 

@@ -1,8 +1,11 @@
-//! What a command prints: a table for people, or the server's JSON as it is. Text from a server is shown without control characters.
+//! Command output: tables for people and JSON for programs.
+//! Every method of [`Output`] sanitizes its text, so callers can pass untrusted values.
 
 use std::io::{self, Write};
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+pub use carrack_host::terminal_text::single_line as visible;
+use carrack_host::terminal_text::{escape_json, multi_line, with_continuation_marks};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
@@ -16,6 +19,30 @@ pub enum Format {
     Table,
     /// For programs.
     Json,
+}
+
+/// A labeled value for [`Output::facts`].
+pub struct Fact {
+    name: &'static str,
+    lines: Vec<String>,
+}
+
+impl Fact {
+    /// A value on one line. `None` is omitted from the output.
+    pub fn new(name: &'static str, value: Option<String>) -> Self {
+        Self::list(name, Vec::from_iter(value))
+    }
+
+    /// A list with one item per line. An empty list is omitted from the output.
+    pub fn list(name: &'static str, items: Vec<String>) -> Self {
+        Self { name, lines: items }
+    }
+}
+
+impl From<(&'static str, Option<String>)> for Fact {
+    fn from((name, value): (&'static str, Option<String>)) -> Self {
+        Self::new(name, value)
+    }
 }
 
 /// Where a command prints to, in which form.
@@ -52,20 +79,36 @@ impl<'a> Output<'a> {
         self.format
     }
 
-    /// Prints a line of text.
+    /// Prints one line. Leading and trailing newlines print as blank lines; any other newline is escaped.
     pub fn line(&mut self, text: &str) -> Result<(), CliError> {
-        self.text(text)?;
-        self.text("\n")
+        let (before, rest) = text.split_at(text.len() - text.trim_start_matches('\n').len());
+        let (line, after) = rest.split_at(rest.trim_end_matches('\n').len());
+        self.write_sanitized(&format!("{before}{}{after}\n", visible(line)))
     }
 
-    /// Prints text as it is.
+    /// Prints a message that may have several lines. Lines after the first are marked as continuations.
+    pub fn message(&mut self, text: &str) -> Result<(), CliError> {
+        self.write_sanitized(&format!("{}\n", with_continuation_marks(text)))
+    }
+
+    /// Prints a user's document, such as policy rules, indented so that it cannot pass for other output.
+    pub fn indented(&mut self, text: &str) -> Result<(), CliError> {
+        let indent = |line: &str| if line.is_empty() { "\n".to_owned() } else { format!("    {line}\n") };
+        self.write_sanitized(&multi_line(text).lines().map(indent).collect::<String>())
+    }
+
+    /// Prints a generated document that scripts parse, such as PEM or TOML, with its line breaks.
     pub fn text(&mut self, text: &str) -> Result<(), CliError> {
+        self.write_sanitized(&multi_line(text))
+    }
+
+    fn write_sanitized(&mut self, text: &str) -> Result<(), CliError> {
         self.writer.write_all(text.as_bytes()).map_err(CliError::Output)
     }
 
-    /// Where it prints to.
-    pub fn writer(&mut self) -> &mut (dyn Write + Send) {
-        self.writer
+    /// A writer for banners. It sanitizes like [`Self::text`].
+    pub fn writer(&mut self) -> impl Write + Send {
+        SanitizingWriter(&mut *self.writer)
     }
 
     /// Makes everything printed visible.
@@ -76,13 +119,18 @@ impl<'a> Output<'a> {
     /// Prints a value as JSON over several lines.
     pub fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string_pretty(value);
-        self.line(&text.map_err(|error| CliError::Output(io::Error::other(error)))?)
+        self.write_json(text)
     }
 
     /// Prints a value as JSON in one line.
     pub fn json_line(&mut self, value: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string(value);
-        self.line(&text.map_err(|error| CliError::Output(io::Error::other(error)))?)
+        self.write_json(text)
+    }
+
+    fn write_json(&mut self, json: serde_json::Result<String>) -> Result<(), CliError> {
+        let json = json.map_err(|error| CliError::Output(io::Error::other(error)))?;
+        self.write_sanitized(&format!("{}\n", escape_json(&json)))
     }
 
     /// Prints a table with headings.
@@ -115,11 +163,12 @@ impl<'a> Output<'a> {
     }
 
     /// Prints names with their values; what has no value is left out.
-    pub fn facts(&mut self, facts: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Result<(), CliError> {
+    pub fn facts(&mut self, facts: impl IntoIterator<Item = impl Into<Fact>>) -> Result<(), CliError> {
         let mut table = plain_table();
-        for (name, value) in facts {
-            if let Some(value) = value {
-                table.add_row([name.to_owned(), visible(&value)]);
+        for Fact { name, lines } in facts.into_iter().map(Into::into) {
+            if !lines.is_empty() {
+                let lines: Vec<String> = lines.iter().map(|line| visible(line)).collect();
+                table.add_row([name.to_owned(), lines.join("\n")]);
             }
         }
         self.aligned(table)
@@ -129,7 +178,21 @@ impl<'a> Output<'a> {
         table.column_iter_mut().for_each(|column| {
             column.set_padding((0, 2));
         });
-        self.line(&table.trim_fmt())
+        self.write_sanitized(&format!("{}\n", table.trim_fmt()))
+    }
+}
+
+struct SanitizingWriter<'a>(&'a mut (dyn Write + Send));
+
+impl Write for SanitizingWriter<'_> {
+    /// Callers write whole strings, so `bytes` never ends inside a character.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(multi_line(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 
@@ -137,12 +200,6 @@ fn plain_table() -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table
-}
-
-/// Text without the control characters that could steer a terminal; line ends and tabs stay.
-pub fn visible(text: &str) -> String {
-    let is_shown = |character: char| !character.is_control() || matches!(character, '\n' | '\t');
-    text.replace("\r\n", "\n").chars().map(|character| if is_shown(character) { character } else { '?' }).collect()
 }
 
 /// A text as one word of a command that people paste into a shell.

@@ -44,7 +44,7 @@ impl ProxyArgs {
             if options.service.is_none() {
                 self.place.hint_at_bare_upstreams(service, selection, output);
             }
-            announce_proxy(&options, service, Spelling::for_selection(selection), output.writer())
+            announce_proxy(&options, service, Spelling::for_selection(selection), &mut output.writer())
         })
     }
 

@@ -418,8 +418,10 @@ fn root_lines(root: &Root) -> Vec<String> {
     let bridge = if root.bridge.is_some() { ", with a bridge" } else { "" };
     let (id, phase, since, end) =
         (visible(&root.id), visible(&root.phase), visible(&root.since), visible(&root.not_after));
-    let mut lines =
-        vec![format!("\nRoot {id}\n  {phase} since {since}, {}{bridge}, ends {end}", visible(&root.key_type))];
+    let mut lines = vec![
+        format!("\nRoot {id}"),
+        format!("  {phase} since {since}, {}{bridge}, ends {end}", visible(&root.key_type)),
+    ];
     lines.extend(root.tainted.iter().map(|reason| format!("  tainted: {}", visible(reason))));
     for left in root.leaves.iter().filter(|left| left.unexpired > 0) {
         let last = left

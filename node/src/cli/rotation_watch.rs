@@ -161,7 +161,7 @@ impl Bar {
     fn show(&self, left: u64, all: u64, lines: &[String]) {
         self.0.set_length(all);
         self.0.set_position(all.saturating_sub(left));
-        self.0.set_message(lines.join("\n  "));
+        self.0.set_message(lines.iter().map(|line| visible(line)).collect::<Vec<_>>().join("\n  "));
     }
 }
 

@@ -89,7 +89,8 @@ fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
         print_ca(ca, output)?;
     }
     for problem in &status.problems {
-        output.line(&format!("\nproblem: {}", visible(problem)))?;
+        output.line("")?;
+        output.message(&format!("problem: {problem}"))?;
     }
     Ok(())
 }
@@ -132,7 +133,10 @@ fn print_ca(ca: &Ca, output: &mut Output<'_>) -> Result<(), CliError> {
     });
     output.table(["CA", "Id", "Phase", "Server", "Valid until"], roots.chain(issuers))?;
     match &ca.last_error {
-        Some(error) if !error.is_empty() => output.line(&format!("\nlast error of the CA: {}", visible(error))),
+        Some(error) if !error.is_empty() => {
+            output.line("")?;
+            output.message(&format!("last error of the CA: {error}"))
+        }
         _ => Ok(()),
     }
 }

@@ -4,6 +4,8 @@ use std::{fmt, io, path::PathBuf};
 
 use carrack_authority::given::Given;
 
+use crate::terminal_text::single_line;
+
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
@@ -73,16 +75,6 @@ pub enum ConfigError {
         #[source]
         source: io::Error,
     },
-    /// The file is no configuration at all.
-    #[error("the configuration file {path} has {bytes} bytes, at most {bytes_max} are read")]
-    TooLong {
-        /// The file.
-        path: PathBuf,
-        /// Its length.
-        bytes: u64,
-        /// The limit.
-        bytes_max: u64,
-    },
     /// The file is not TOML. The parser's own words show the line, which may hold a secret.
     #[error("the configuration file {path} is not TOML: line {line}, column {column}: {}", reason.lines().next().unwrap_or_default())]
     Syntax {
@@ -108,5 +100,5 @@ fn counted(problems: usize) -> String {
 }
 
 fn list(problems: &[Problem]) -> String {
-    problems.iter().map(|problem| format!("\n  {problem}")).collect()
+    problems.iter().map(|problem| format!("\n  {}", single_line(&problem.to_string()))).collect()
 }

@@ -1,6 +1,7 @@
 //! The effective configuration, in the form of the file that would give it, with where each value comes from.
 
 use super::{AUTO, Config, HostPort, Loaded, Recovery, Source, UNLIMITED, duration, key::SERVER, size};
+use crate::terminal_text::{is_printable, toml_string};
 
 impl Config {
     /// The value of each setting in the form of the file; settings without a value are absent.
@@ -95,6 +96,19 @@ pub(super) fn addresses(addresses: &[HostPort]) -> Option<toml::Value> {
     (!texts.is_empty()).then_some(toml::Value::Array(texts))
 }
 
+/// Formats a value on one line. The `toml` crate would print line breaks and bidirectional controls unescaped.
+fn inline_toml(value: &toml::Value) -> String {
+    match value {
+        toml::Value::String(text) if !is_printable(text) => toml_string(text),
+        toml::Value::Array(items) => format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")),
+        toml::Value::Table(table) => {
+            let entries: Vec<_> = table.iter().map(|(key, value)| format!("{key} = {}", inline_toml(value))).collect();
+            format!("{{ {} }}", entries.join(", "))
+        }
+        other => other.to_string(),
+    }
+}
+
 impl<C> Loaded<C> {
     /// The configuration as a TOML file with comments; read again, it gives the same configuration.
     pub fn to_toml(&self) -> String {
@@ -106,7 +120,7 @@ impl<C> Loaded<C> {
                 text.push_str(&format!("\n[{of}]\n"));
                 table = of;
             }
-            let line = format!("{key} = {value}");
+            let line = format!("{key} = {}", inline_toml(value));
             match self.source(name) {
                 Source::Default => text.push_str(&format!("{line}\n")),
                 source => text.push_str(&format!("{line:<44} # {source}\n")),

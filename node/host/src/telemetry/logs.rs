@@ -1,21 +1,29 @@
 //! Log lines: for people on a terminal, one JSON object a line otherwise, on standard error.
 
 use std::{
+    fmt,
     io::{self, IsTerminal},
     sync::OnceLock,
 };
 
 use tracing_subscriber::{
     EnvFilter,
+    field::RecordFields,
     filter::ParseError,
-    fmt::MakeWriter,
+    fmt::{
+        FormatFields, MakeWriter,
+        format::{DefaultFields, Writer},
+    },
     layer::{Filter, Layer, SubscriberExt},
     registry::Registry,
     reload,
     util::SubscriberInitExt,
 };
 
-use crate::config::{LogFormat, LogSettings, key::LOG_VARIABLE};
+use crate::{
+    config::{LogFormat, LogSettings, key::LOG_VARIABLE},
+    terminal_text::{escape_json, single_line},
+};
 
 /// The variable that overrides the configured filter: `info`, `debug`, `info,carrack_raft=debug`.
 pub const FILTER_VARIABLE: &str = LOG_VARIABLE;
@@ -92,10 +100,49 @@ fn layer<W>(
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
+    let lines = tracing_subscriber::fmt::layer();
     match form {
-        LogFormat::Json => lines.json().flatten_event(true).with_current_span(true).with_filter(filter).boxed(),
-        LogFormat::Auto | LogFormat::Pretty => lines.compact().with_filter(filter).boxed(),
+        LogFormat::Json => {
+            let lines = lines.with_writer(EscapedJson(writer)).json();
+            lines.flatten_event(true).with_current_span(true).with_filter(filter).boxed()
+        }
+        LogFormat::Auto | LogFormat::Pretty => {
+            lines.with_writer(writer).compact().fmt_fields(SanitizedFields).with_filter(filter).boxed()
+        }
+    }
+}
+
+/// Keeps the message and the fields of an event or span on one line.
+struct SanitizedFields;
+
+impl<'writer> FormatFields<'writer> for SanitizedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&single_line(&text))
+    }
+}
+
+/// Escapes the characters that JSON allows in strings but a terminal interprets.
+struct EscapedJson<W>(W);
+
+impl<'a, W: MakeWriter<'a>> MakeWriter<'a> for EscapedJson<W> {
+    type Writer = EscapedJson<W::Writer>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        EscapedJson(self.0.make_writer())
+    }
+}
+
+impl<W: io::Write> io::Write for EscapedJson<W> {
+    /// The subscriber writes each event in one call, so `event` never ends inside a character.
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escape_json(&String::from_utf8_lossy(event)).as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 
@@ -120,14 +167,18 @@ mod tests {
     }
 
     fn lines_of(form: LogFormat, level: &str) -> String {
+        capture(form, level, || {
+            crate::log::info!(node = 3, "a server joined");
+            tracing::debug!("unimportant");
+        })
+    }
+
+    fn capture(form: LogFormat, level: &str, log: impl FnOnce()) -> String {
         let written = Written::default();
         let sink = written.clone();
         let filter = filter(level).unwrap();
         let subscriber = tracing_subscriber::registry().with(layer(form, filter, move || sink.clone()));
-        tracing::subscriber::with_default(subscriber, || {
-            crate::log::info!(node = 3, "a server joined");
-            tracing::debug!("unimportant");
-        });
+        tracing::subscriber::with_default(subscriber, log);
         let bytes = written.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
     }
@@ -140,6 +191,19 @@ mod tests {
         assert_eq!((&line["level"], &line["message"]), (&"INFO".into(), &"a server joined".into()));
         assert_eq!(line["node"], 3);
         assert_eq!(line["target"], "carrack::telemetry::logs::tests");
+    }
+
+    #[test]
+    fn messages_fields_and_spans_cannot_forge_or_reorder_lines() {
+        let text = "a\nERROR b\u{202e}\u{2028}\u{9b}";
+        let log = || tracing::info_span!("request", path = %text).in_scope(|| tracing::info!(name = %text, "{text}"));
+        let [pretty, json] = [LogFormat::Pretty, LogFormat::Json].map(|form| capture(form, "info", log));
+        for output in [&pretty, &json] {
+            assert!(output.is_ascii() && output.lines().count() == 1, "{output:?}");
+            assert!(output.matches(r"a\nERROR b").count() >= 3, "{output:?}");
+        }
+        let line: serde_json::Value = serde_json::from_str(&json).unwrap();
+        assert_eq!([&line["message"], &line["name"], &line["span"]["path"]], [text; 3]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::cli::{
     client::Client,
+    output::visible,
     probe::{Prober, Seen, Target, View},
     rotation_status::{CaStatus, Rotation, fetch_of_primary},
     rotation_watch::{left_lines, progress},
@@ -58,7 +59,7 @@ impl Dev {
         loop {
             let lines = live.look(&client, prober).await;
             if !lines.is_empty() {
-                let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
+                let text: String = lines.iter().map(|line| format!("{}\n", visible(line))).collect();
                 // Where nobody reads any more, the datacenters run on.
                 steps.aside(&mut || drop(output.write_all(text.as_bytes()).and_then(|()| output.flush())));
             }
