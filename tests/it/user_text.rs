@@ -62,7 +62,8 @@ fn certificates_file_names_and_arguments_cannot_forge_or_reorder_output() {
 
     assert_sanitized(&Carrack::new(["ca", "inspect", HOSTILE]).run().errors);
     assert_sanitized(&Carrack::new(["--format", HOSTILE, "config", "show"]).run().errors);
-    let show = Carrack::new(["config", "show", "--node-name", "a", "--data-dir", HOSTILE]);
+    let show =
+        Carrack::new(["config", "show", "--node-name", "a", "--listen-address", "127.0.0.1", "--data-dir", HOSTILE]);
     assert_sanitized(&show.run().expect_output());
 }
 
