@@ -15,7 +15,13 @@ use carrack_proto::{
     istio::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
     linkerd::{CertifyRequest, CertifyResponse, identity_client::IdentityClient},
 };
-use carrack_tests::{cluster::Cluster, http::runtime, kubernetes::Kubernetes, ports::free_address, wait};
+use carrack_tests::{
+    cluster::Cluster,
+    http::runtime,
+    kubernetes::{Fault, Kubernetes},
+    ports::free_address,
+    wait,
+};
 use hyper_util::rt::TokioIo;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
@@ -88,12 +94,23 @@ fn store(roots: &str) -> Arc<RootCertStore> {
 /// Makes the auth method that knows the tokens of a cluster.
 #[track_caller]
 fn know(cluster: &Cluster, kubernetes: &Kubernetes, reviewer: &str) {
+    put_method(cluster, "k8s", kubernetes, reviewer);
+}
+
+/// Returns the server's warning.
+#[track_caller]
+fn put_method(cluster: &Cluster, name: &str, kubernetes: &Kubernetes, reviewer: &str) -> String {
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
-    let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
+    let method = json!({ "Name": name, "Type": "kubernetes", "Config": config });
     let client = cluster.any().client().with_token(&cluster.token);
     let made = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("an answer comes");
     assert_eq!(made.status, 200, "{}", made.body);
+    made.json()["Warning"].to_string()
+}
+
+fn problems(cluster: &Cluster) -> String {
+    cluster.any().status(&cluster.token).expect("a status")["Problems"].to_string()
 }
 
 /// As a proxy connects: it expects the name of the identity service below its anchors, and offers no ALPN.
@@ -155,7 +172,12 @@ fn proxies_are_certified_by_the_token_of_their_pod_and_know_each_other() {
     let token = kubernetes.token("shop", "web", &[AUDIENCE]);
 
     refused(web.asks(&token), Code::Unavailable, "carrack acl auth-method create --type kubernetes");
+    assert!(problems(&cluster).contains("Linkerd proxies cannot get certificates"), "{}", problems(&cluster));
     know(&cluster, &kubernetes, &reviewer);
+    // The method of another cluster changes nothing, although its name sorts first.
+    let (other_cluster, other_reviewer) = Kubernetes::with_reviewer();
+    let warning = put_method(&cluster, "another", &other_cluster, &other_reviewer);
+    assert!(warning.contains("only the oldest, `k8s`; set linkerd.auth_method"), "{warning}");
 
     let of_web = certify(web.asks(&token)).expect("the pod is who it says");
     let of_api = certify(api.asks(&kubernetes.token("shop", "api", &[AUDIENCE]))).expect("so is the other");
@@ -187,6 +209,18 @@ fn proxies_are_certified_by_the_token_of_their_pod_and_know_each_other() {
     // The record names the proxy, and what has entitled it.
     let export = cluster.carrack(&["issuance", "export"]).expect_output();
     assert!(export.contains(&web.identity) && export.contains("review k8s "), "{export}");
+
+    assert!(!problems(&cluster).contains("Linkerd"), "{}", problems(&cluster));
+    kubernetes.fail(Some(Fault::Status(401)));
+    refused(web.asks(&token), Code::Unavailable, "its reviewer token");
+    assert!(problems(&cluster).contains("its reviewer token"), "{}", problems(&cluster));
+    kubernetes.fail(None);
+    cluster.carrack(&["acl", "auth-method", "delete", "k8s"]).expect_output();
+    assert!(problems(&cluster).contains("`k8s`, but the oldest method is now `another`"), "{}", problems(&cluster));
+    // A method with another name for the same cluster is accepted as soon as it has certified a known account.
+    put_method(&cluster, "another", &kubernetes, &reviewer);
+    certify(web.asks(&token)).expect("the cluster is the same");
+    assert!(!problems(&cluster).contains("Linkerd"), "{}", problems(&cluster));
 }
 
 #[test]
@@ -194,6 +228,7 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     let address = free_address();
     let cluster = Cluster::form_with(1, &["--listen-istio", &address.to_string(), "--istio-auth-method", "k8s"]);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
+    assert!(problems(&cluster).contains("istio.auth_method names the auth method `k8s`, which does not exist"));
     know(&cluster, &kubernetes, &reviewer);
     let status = cluster.any().status(&cluster.token).expect("a status");
     let trust_domain = status["TrustDomain"].as_str().expect("it names the trust domain");

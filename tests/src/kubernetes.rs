@@ -11,6 +11,8 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use carrack_host::machine::MachineClock;
+use carrack_raft::ports::WallClock;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -47,6 +49,8 @@ pub enum Fault {
     User(String),
     /// No audience is confirmed, as before audiences were known.
     NoAudiences,
+    /// Requests for objects in namespaces that start with this prefix get this status.
+    Namespaces(&'static str, u16),
 }
 
 /// The API server of a cluster.
@@ -163,16 +167,32 @@ impl Kubernetes {
     /// # Panics
     /// Panics if there is no such account.
     pub fn token(&self, namespace: &str, name: &str, audiences: &[&str]) -> String {
+        self.sign(namespace, name, audiences, None)
+    }
+
+    /// Signs a token for this API server whose `exp` is this many seconds from now. The server accepts it even after that.
+    ///
+    /// # Panics
+    /// Panics if there is no such account.
+    pub fn expiring_token(&self, namespace: &str, name: &str, seconds: u64) -> String {
+        self.sign(namespace, name, &[], Some(seconds))
+    }
+
+    fn sign(&self, namespace: &str, name: &str, audiences: &[&str], lifetime_seconds: Option<u64>) -> String {
         let mut objects = self.objects();
         objects.made += 1;
         let account = objects.accounts.get(&(namespace.to_owned(), name.to_owned())).expect("it is there");
         let audiences = if audiences.is_empty() { &[OWN_AUDIENCE] } else { audiences };
         let audiences = audiences.iter().map(|audience| (*audience).to_owned()).collect();
         let issued = Issued { namespace: namespace.into(), name: name.into(), uid: account.uid.clone(), audiences };
-        let claims = json!({
+        let mut claims = json!({
             "aud": issued.audiences, "iss": OWN_AUDIENCE, "sub": issued.user(), "jti": objects.made.to_string(),
             "kubernetes.io": { "namespace": namespace, "serviceaccount": { "name": name, "uid": issued.uid } },
         });
+        if let Some(seconds) = lifetime_seconds {
+            let now = MachineClock.now().seconds();
+            (claims["iat"], claims["exp"]) = (json!(now), json!(now + seconds));
+        }
         let parts = [r#"{"alg":"RS256","kid":"of-the-cluster"}"#.to_owned(), claims.to_string()];
         // Nobody but this server verifies it, and it knows what it has signed.
         let signature = format!("{:0256x}", objects.made);
@@ -293,6 +313,9 @@ impl Objects {
             Some(Fault::Silence) => return None,
             Some(Fault::Status(status)) => {
                 return Some(failure(*status, "InternalError", "it goes wrong", &Value::Null));
+            }
+            Some(Fault::Namespaces(prefix, status)) if path.contains(&format!("/namespaces/{prefix}")) => {
+                return Some(failure(*status, "Failure", "this namespace is broken", &Value::Null));
             }
             _ => {}
         }

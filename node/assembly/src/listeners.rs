@@ -121,16 +121,17 @@ impl Bound {
             let accepted = accept(others.within(share.clone()), listener, tasks);
             tasks.spawn(serve_wan(wan, edge.clone(), accepted, stopped.clone()));
         }
-        if let (Some(listener), Some(linkerd)) = (self.linkerd, &context.linkerd) {
+        let meshes = context.kubernetes.meshes();
+        if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
             let (shown, metrics) = (linkerd.leaf.shown.clone(), metrics.clone());
             let acceptor = Acceptor::public(Port::Linkerd, shown, clock, Alpn::Http2, Limits::RPC, metrics);
             let accepted = accept(acceptor.within(share.clone()), listener, tasks);
-            let service = Routes::new(proxies::linkerd::service(context.clone(), linkerd.clone()));
+            let service = Routes::new(proxies::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
             tasks.spawn(serve_proxies(service, Port::Linkerd, accepted, stopped.clone()));
         }
-        if let Some(listener) = self.istio {
+        if let (Some(listener), Some(mesh)) = (self.istio, &meshes.istio) {
             let accepted = accept(public(Port::Istio, Alpn::Http2, Limits::RPC).within(share.clone()), listener, tasks);
-            let service = Routes::new(proxies::istio::service(context.clone(), context.istio_auth_method.clone()));
+            let service = Routes::new(proxies::istio::service(context.clone(), mesh.clone()));
             tasks.spawn(serve_proxies(service, Port::Istio, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {

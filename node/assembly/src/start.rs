@@ -16,7 +16,10 @@ use carrack_host::{
     tls::clock::TlsClock,
 };
 use carrack_outside::{
-    platform::kubernetes::{Kubernetes, Pod},
+    platform::kubernetes::{
+        Kubernetes, Pod,
+        mesh::{Mesh, Meshes},
+    },
     provider::{BuiltinProvider, Providers, outside::OutsidePorts},
 };
 use carrack_raft::{Replica, ReplicaOptions, ReplicaPorts, Tuning, ports::Answers};
@@ -256,7 +259,15 @@ impl Parts {
         let topics = Arc::new(Topics::new(replica.clone(), self.config.acl.token_staleness_max));
         let builtin = self.builtin();
         let (entropy, api_servers) = (self.ports.entropy.clone(), self.ports.api_servers.clone());
-        let kubernetes = Kubernetes::new(self.keys.clone(), entropy, Pod::of_process(), api_servers);
+        let kubernetes =
+            Kubernetes::new(self.keys.clone(), entropy, Pod::of_process(), api_servers).with_meshes(Meshes {
+                linkerd: self
+                    .config
+                    .listen
+                    .linkerd
+                    .map(|_| Arc::new(Mesh::linkerd(self.config.linkerd.auth_method.clone()))),
+                istio: self.config.listen.istio.map(|_| Arc::new(Mesh::istio(self.config.istio_auth_method.clone()))),
+            });
         Arc::new(Context {
             replica,
             entropy: self.ports.entropy.clone(),

@@ -8,7 +8,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_outside::platform::kubernetes::account::Account;
+use carrack_outside::platform::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,
     istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
@@ -28,8 +28,8 @@ const BEARER: &str = "Bearer ";
 pub struct Proxies(Reviewer);
 
 /// The service of the listener.
-pub fn service(context: Arc<Context>, auth_method: Option<Name>) -> IstioCertificateServiceServer<Proxies> {
-    let reviewer = Reviewer { context, auth_method, setting: "istio.auth_method", audience: AUDIENCE };
+pub fn service(context: Arc<Context>, mesh: Arc<Mesh>) -> IstioCertificateServiceServer<Proxies> {
+    let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
     IstioCertificateServiceServer::new(Proxies(reviewer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{spiffe::Identity, x509::dns_name::DnsName};
-use carrack_outside::platform::kubernetes::account::Account;
+use carrack_outside::platform::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{
     CertifyRequest, CertifyResponse, Timestamp,
     identity_server::{Identity as Service, IdentityServer},
@@ -26,9 +26,8 @@ pub struct Proxies {
 }
 
 /// The service of the listener.
-pub fn service(context: Arc<Context>, linkerd: Arc<Linkerd>) -> IdentityServer<Proxies> {
-    let auth_method = linkerd.settings.auth_method.clone();
-    let reviewer = Reviewer { context, auth_method, setting: "linkerd.auth_method", audience: AUDIENCE };
+pub fn service(context: Arc<Context>, linkerd: Arc<Linkerd>, mesh: Arc<Mesh>) -> IdentityServer<Proxies> {
+    let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
     IdentityServer::new(Proxies { reviewer, linkerd }).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 

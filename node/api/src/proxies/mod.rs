@@ -6,14 +6,14 @@ pub mod linkerd;
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    State,
     id::Digest,
     issuance::{Keeper, Review},
-    login::{AuthMethod, KUBERNETES},
     spiffe::{Identity, Name},
 };
 use carrack_host::log;
-use carrack_outside::platform::kubernetes::{TOKEN_BYTES_MAX, Trouble, account::Account, settings::Settings};
+use carrack_outside::platform::kubernetes::{
+    TOKEN_BYTES_MAX, Trouble, account::Account, mesh::Mesh, settings::Settings,
+};
 use carrack_roles::server::{
     context::Context,
     desk::{DnsNames, Granted, IssueError, IssueRequest, Issued},
@@ -27,10 +27,7 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(7);
 /// Knows the proxies of one mesh.
 struct Reviewer {
     context: Arc<Context>,
-    /// The auth method; `None`: the only one of the type `kubernetes`.
-    auth_method: Option<Name>,
-    /// The setting that names it.
-    setting: &'static str,
+    mesh: Arc<Mesh>,
     /// For whom Kubernetes makes the tokens of these proxies. One for another audience proves nothing here.
     audience: &'static str,
 }
@@ -56,40 +53,28 @@ impl Reviewer {
         }
         let caught_up = self.context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await;
         caught_up.map_err(|error| Refusal::Unavailable(error.to_string()))?;
-        let method = self.method(&self.context.replica.state().state).map_err(Refusal::Unavailable)?;
+        let method = self.mesh.method(&self.context.replica.state().state).cloned().map_err(Refusal::Unavailable)?;
         let settings = Settings::stored(&method.config).map_err(Refusal::Unavailable)?;
         let settings = Settings { audiences: vec![self.audience.into()], ..settings };
-        match self.context.kubernetes.prove(&method.name, &settings, token).await {
-            Ok(proven) => Ok(Reviewed { method: method.name.clone(), account: proven.account }),
+        let name = &method.name;
+        let reviewed = match self.context.kubernetes.prove(name, &settings, token).await {
+            Ok(proven) => Ok(Reviewed { method: name.clone(), account: proven.account }),
             Err(Trouble::Shown(why)) => Err(Refusal::Token(why)),
             Err(trouble @ (Trouble::Reviewer(_) | Trouble::Away(_) | Trouble::Busy)) => {
-                let name = &method.name;
-                let text = format!("the auth method `{name}` cannot ask Kubernetes who has this token: {trouble}");
+                let culprit =
+                    if matches!(trouble, Trouble::Reviewer(_)) { "its reviewer token" } else { "the API server" };
+                let text =
+                    format!("the auth method `{name}` cannot ask Kubernetes who has this token: {culprit}: {trouble}");
                 log::warn!("{text}");
-                Err(Refusal::Unavailable(text))
+                // Overload passes by itself, and says nothing about the auth method.
+                if trouble != Trouble::Busy {
+                    self.mesh.record_review(&method, Some(text.clone()));
+                }
+                return Err(Refusal::Unavailable(text));
             }
-        }
-    }
-
-    fn method(&self, state: &State) -> Result<Arc<AuthMethod>, String> {
-        let mut methods = state.logins().methods().filter(|method| method.kind == KUBERNETES);
-        let found = match &self.auth_method {
-            Some(name) => (methods.find(|method| method.name == *name), None),
-            None => (methods.next(), methods.next()),
         };
-        match found {
-            (Some(method), None) => Ok(method.clone()),
-            (Some(_), Some(_)) => Err(format!(
-                "this datacenter has several auth methods of the type kubernetes: the setting {} must name the one that knows these proxies",
-                self.setting
-            )),
-            (None, _) => {
-                let name = self.auth_method.as_ref().map_or("k8s", Name::as_str);
-                Err(format!(
-                    "this datacenter lacks the auth method that knows these proxies: `carrack acl auth-method create --type kubernetes --name {name}` makes it"
-                ))
-            }
-        }
+        self.mesh.record_review(&method, None);
+        reviewed
     }
 
     async fn issue(

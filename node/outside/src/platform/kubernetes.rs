@@ -4,6 +4,8 @@
 pub mod account;
 mod bodies;
 pub(crate) mod config_map;
+mod expiry;
+pub mod mesh;
 mod pod;
 mod rights;
 mod server;
@@ -27,7 +29,7 @@ use carrack_host::{
 };
 use carrack_raft::{error_chain::chain_of, ports::Entropy};
 use reqwest::StatusCode;
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
@@ -35,6 +37,7 @@ pub use self::pod::Pod;
 use self::{
     account::Account,
     bodies::{Reviewed, ServiceAccount, Status, TokenReview},
+    mesh::Meshes,
     server::{ApiServer, post},
     settings::{Settings, base_url},
 };
@@ -49,6 +52,10 @@ pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 pub const ANNOTATION: &str = "consul.hashicorp.com/service-name";
 /// How many API servers, and how many reviewers' tokens, are kept at hand: one for each auth method.
 const KEPT_MAX: usize = 256;
+/// The longest part of a TokenReview's error that is repeated.
+const REASON_CHARACTERS_MAX: usize = 512;
+/// Shorter parts of a token are not redacted from that error, because they could match ordinary words.
+const TOKEN_PART_BYTES_MIN: usize = 8;
 
 /// Why nobody was proven, and who has to do something about it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -94,6 +101,7 @@ pub struct Kubernetes {
     way: Arc<dyn ApiServers>,
     servers: Mutex<BTreeMap<Remote, Arc<ApiServer>>>,
     tokens: Mutex<BTreeMap<Name, Unsealed>>,
+    meshes: Meshes,
 }
 
 /// The reviewer's token of an auth method, as long as the method has it in this form.
@@ -111,7 +119,18 @@ struct Reviewer {
 
 impl Kubernetes {
     pub fn new(keys: Arc<ServerKeys>, entropy: Arc<dyn Entropy>, pod: Pod, way: Arc<dyn ApiServers>) -> Self {
-        Self { keys, entropy, pod, way, servers: Mutex::default(), tokens: Mutex::default() }
+        Self { keys, entropy, pod, way, servers: Mutex::default(), tokens: Mutex::default(), meshes: Meshes::default() }
+    }
+
+    /// Sets the meshes whose proxies this server certifies.
+    #[must_use]
+    pub fn with_meshes(self, meshes: Meshes) -> Self {
+        Self { meshes, ..self }
+    }
+
+    /// The meshes whose proxies this server certifies.
+    pub const fn meshes(&self) -> &Meshes {
+        &self.meshes
     }
 
     /// Where the server's own pod finds Kubernetes.
@@ -218,8 +237,8 @@ impl Reviewer {
         self.expect(answer.status, "create tokenreviews")?;
         let Reviewed { status } = answer.read("TokenReview")?;
         if !status.authenticated {
-            let why = status.error.filter(|why| !why.is_empty() && !why.contains(shown)).unwrap_or_default();
-            let why = if why.is_empty() { String::new() } else { format!(": {}", Given::new(&why)) };
+            let why = status.error.map(|why| redact_reason(&why, [shown, &self.token])).unwrap_or_default();
+            let why = if why.is_empty() { why } else { format!(": {why}") };
             return Err(Trouble::Shown(format!("Kubernetes does not accept it{why}")));
         }
         // An API server that does not know audiences confirms none.
@@ -290,8 +309,21 @@ fn subject(token: &str) -> Option<String> {
     struct Claims {
         sub: String,
     }
-    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    serde_json::from_slice::<Claims>(&claims).ok().map(|claims| claims.sub)
+    unverified_claims::<Claims>(token).map(|claims| claims.sub)
+}
+
+fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
+}
+
+/// Turns the error of a TokenReview into one bounded line without tokens. A webhook authenticator may echo the token.
+fn redact_reason(reason: &str, tokens: [&str; 2]) -> String {
+    let parts = tokens.into_iter().chain(tokens.into_iter().flat_map(|token| token.split('.')));
+    let secrets = parts.filter(|part| part.len() >= TOKEN_PART_BYTES_MIN);
+    let reason = secrets.fold(reason.trim().to_owned(), |reason, secret| reason.replace(secret, "<token>"));
+    let printable = reason.chars().map(|character| if character.is_ascii_graphic() { character } else { ' ' });
+    let ellipsis = if reason.chars().count() > REASON_CHARACTERS_MAX { "..." } else { "" };
+    printable.take(REASON_CHARACTERS_MAX).chain(ellipsis.chars()).collect()
 }
 
 #[cfg(test)]

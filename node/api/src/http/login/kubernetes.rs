@@ -92,7 +92,9 @@ impl SettingsDraft {
         if has_names && !maps_namespaces {
             return Err(bad("ConsulNamespacePrefix and ConsulNamespaceOverrides need MapNamespaces"));
         }
-        for name in namespace_overrides.values().cloned().chain([format!("{namespace_prefix}x")]) {
+        // An empty override selects the auth method's own namespace.
+        let override_names = namespace_overrides.values().filter(|name| !name.is_empty()).cloned();
+        for name in override_names.chain([format!("{namespace_prefix}x")]) {
             Name::parse_namespace(&name).map_err(bad)?;
         }
         if let Some(host) = &host {
@@ -212,6 +214,17 @@ impl TokenDraft {
             false => format!("{TOKEN} is no token of a service account: `kubectl create token ACCOUNT` prints one"),
         }))
     }
+}
+
+/// Warnings about a method that has just been written to `state`.
+pub(super) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Result<Vec<String>, HttpError> {
+    let kubernetes = &call.edge.context.kubernetes;
+    let expiry = kubernetes.expiry_warning(&method.name, &stored(method)?, call.now());
+    let expiry = expiry.unwrap_or_else(|error| Some(format!("the reviewer token cannot be read: {error}")));
+    Ok(expiry
+        .into_iter()
+        .chain(kubernetes.meshes().enabled().filter_map(|mesh| mesh.ambiguity_warning(state)))
+        .collect())
 }
 
 /// The settings as they were written, with the reviewer's token for who may write it.

@@ -198,6 +198,11 @@ async fn write(call: &Call, draft: MethodDraft) -> Result<Response, HttpError> {
     let written = applied.state.logins().method(&name);
     let written =
         written.ok_or_else(|| HttpError::OutcomeUnknown("it was deleted meanwhile, or is late here".into()))?;
+    let mut warnings =
+        if written.kind == KUBERNETES { kubernetes::warnings(call, &applied.state, written)? } else { Vec::new() };
+    // Last, because it may end with a manifest to apply.
+    warnings.extend(warning);
+    let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
     let entry = MethodEntry { warning, ..MethodEntry::of(call, &view, written)? };
     Ok(not_kept(call.json(&entry)?.into_response()))
 }

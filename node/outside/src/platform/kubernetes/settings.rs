@@ -63,8 +63,12 @@ impl Settings {
         if !self.maps_namespaces {
             return DEFAULT_NAMESPACE.into();
         }
-        let mapped = self.namespace_overrides.get(theirs).cloned();
-        mapped.unwrap_or_else(|| format!("{}{theirs}", self.namespace_prefix))
+        match self.namespace_overrides.get(theirs).map(String::as_str) {
+            // As in Consul, an empty override selects the auth method's own namespace.
+            Some("") => DEFAULT_NAMESPACE.into(),
+            Some(name) => name.into(),
+            None => format!("{}{theirs}", self.namespace_prefix),
+        }
     }
 
     /// How long one login may wait for Kubernetes.
@@ -112,7 +116,8 @@ mod tests {
 
     #[test]
     fn namespaces_are_mapped_by_their_overrides_then_by_the_prefix() {
-        let overrides = [("kube-system".to_owned(), "platform".to_owned())].into();
+        let overrides =
+            [("kube-system".to_owned(), "platform".to_owned()), ("legacy".to_owned(), String::new())].into();
         let mapped = Settings {
             maps_namespaces: true,
             namespace_prefix: "k8s-".into(),
@@ -120,6 +125,7 @@ mod tests {
             ..Settings::default()
         };
         assert_eq!(["shop", "kube-system"].map(|theirs| mapped.namespace(theirs)), ["k8s-shop", "platform"]);
+        assert_eq!(mapped.namespace("legacy"), "default");
         assert_eq!(Settings::default().namespace("shop"), "default");
     }
 

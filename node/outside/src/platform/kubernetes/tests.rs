@@ -44,6 +44,17 @@ async fn what_is_no_token_leaves_no_file() {
 }
 
 #[test]
+fn the_reason_for_a_refusal_is_shown_without_tokens() {
+    let (shown, reviewer) = (token_of("pod"), token_of("reviewer"));
+    let redact = |reason: &str| redact_reason(reason, [&shown, &reviewer]);
+    let audiences = r#"[invalid bearer token, token audiences ["https://oidc.eks.eu-west-1.amazonaws.com/id/B7F3A9C1D5E2"] is invalid for the target audiences ["carrack"]]"#;
+    assert_eq!(redact(audiences), audiences);
+    let signature = shown.rsplit('.').next().unwrap();
+    assert_eq!(redact(&format!("bad {shown}\n{reviewer}\u{202e}{signature}")), "bad <token> <token> <token>");
+    assert_eq!(redact(&"x".repeat(10_000)).len(), REASON_CHARACTERS_MAX + "...".len());
+}
+
+#[test]
 fn a_ca_is_read_as_files_and_as_kubeconfig_have_it() {
     let pem = "-----BEGIN CERTIFICATE-----\nMHc=\n-----END CERTIFICATE-----";
     assert_eq!(ca_text(pem), pem);

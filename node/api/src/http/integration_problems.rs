@@ -1,0 +1,33 @@
+//! Problems for `status` that concern other systems: service meshes, Kubernetes reviewer tokens and federated trust bundles.
+
+use carrack_authority::{State, login::KUBERNETES};
+use carrack_outside::platform::kubernetes::settings::Settings;
+
+use super::call::Call;
+
+/// Lists at most one problem for each mesh, auth method and federated bundle.
+pub(super) fn list(call: &Call, state: &State) -> Vec<String> {
+    let context = &call.edge.context;
+    let kubernetes = &context.kubernetes;
+    let mut problems: Vec<String> = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state)).collect();
+    for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
+        let expiry = Settings::stored(&method.config).and_then(|settings| {
+            kubernetes.expiry_problem(&method.name, &settings, call.now()).map_err(|error| error.to_string())
+        });
+        let unreadable =
+            |error| format!("the reviewer token of the auth method `{}` cannot be read: {error}", method.name);
+        problems.extend(expiry.unwrap_or_else(|error| Some(unreadable(error))));
+    }
+    // Only the leader fetches bundles, so the errors that a former leader remembers are stale.
+    if context.replica.subscribe().borrow().is_ready_leader() {
+        problems.extend(state.federated_bundles().filter_map(|bundle| {
+            let error = context.bundle_troubles.of(bundle)?;
+            Some(format!(
+                "the bundle of the trust domain {} cannot be refreshed, so the previous one stays in use: {error}; check its endpoint \
+                 (`carrack bundle list`)",
+                bundle.trust_domain
+            ))
+        }));
+    }
+    problems
+}

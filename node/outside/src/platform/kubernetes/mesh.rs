@@ -1,0 +1,145 @@
+//! Selects the auth method that reviews the tokens of Linkerd's or Istio's proxies, and reports what stops their certificates.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use carrack_authority::{
+    State,
+    id::Revision,
+    issuance::Grant,
+    login::{AuthMethod, KUBERNETES},
+    spiffe::{Identity, Name},
+};
+
+/// The meshes for which this server has a listener.
+#[derive(Default)]
+pub struct Meshes {
+    pub linkerd: Option<Arc<Mesh>>,
+    pub istio: Option<Arc<Mesh>>,
+}
+
+impl Meshes {
+    pub fn enabled(&self) -> impl Iterator<Item = &Arc<Mesh>> {
+        self.linkerd.iter().chain(&self.istio)
+    }
+}
+
+/// A service mesh whose proxies authenticate with their pod's token.
+pub struct Mesh {
+    name: &'static str,
+    /// The server setting that holds `configured_method`.
+    setting: &'static str,
+    configured_method: Option<Name>,
+    /// Distinguishes this mesh's certificates from the other mesh's in the issuance log.
+    is_own_identity: fn(&Identity) -> bool,
+    /// The error of the latest review, with the revision of the auth method that it used.
+    review_failure: Mutex<Option<(Revision, String)>>,
+}
+
+impl Mesh {
+    pub fn linkerd(configured_method: Option<Name>) -> Self {
+        Self {
+            name: "Linkerd",
+            setting: "linkerd.auth_method",
+            configured_method,
+            is_own_identity: |identity| matches!(identity, Identity::LinkerdDns(_)),
+            review_failure: Mutex::default(),
+        }
+    }
+
+    pub fn istio(configured_method: Option<Name>) -> Self {
+        Self {
+            name: "Istio",
+            setting: "istio.auth_method",
+            configured_method,
+            is_own_identity: |identity| matches!(identity, Identity::Spiffe(_)),
+            review_failure: Mutex::default(),
+        }
+    }
+
+    /// The configured auth method, or else the oldest of the type `kubernetes`, so that creating another one changes nothing.
+    pub fn method<'a>(&self, state: &'a State) -> Result<&'a Arc<AuthMethod>, String> {
+        let setting = self.setting;
+        let create =
+            |name: &str| format!("create it with `carrack acl auth-method create --type kubernetes --name {name}`");
+        let Some(name) = &self.configured_method else {
+            let oldest = kubernetes_methods(state).min_by_key(|method| method.created);
+            return oldest.ok_or_else(|| format!("there is no auth method of the type kubernetes; {}", create("k8s")));
+        };
+        match state.logins().method(name) {
+            Some(method) if method.kind == KUBERNETES => Ok(method),
+            Some(method) => Err(format!(
+                "{setting} names the auth method `{name}`, which has the type {}; set it to a method of the type kubernetes",
+                method.kind
+            )),
+            None => Err(format!(
+                "{setting} names the auth method `{name}`, which does not exist; {}",
+                create(name.as_str())
+            )),
+        }
+    }
+
+    /// Records whether Kubernetes could be asked about a proxy's token. Refusing the token is not a failure.
+    pub fn record_review(&self, method: &AuthMethod, failure: Option<String>) {
+        *self.review_failure.lock().unwrap_or_else(PoisonError::into_inner) =
+            failure.map(|text| (method.modified, text));
+    }
+
+    /// The warning for an operator who writes an auth method while this mesh has several to choose from.
+    pub fn ambiguity_warning(&self, state: &State) -> Option<String> {
+        let is_ambiguous = self.configured_method.is_none() && kubernetes_methods(state).count() > 1;
+        let method = self.method(state).ok().filter(|_| is_ambiguous)?;
+        Some(format!(
+            "there are several auth methods of the type kubernetes, and {} proxies use only the oldest, `{}`; set {} on every server to \
+             choose one explicitly",
+            self.name, method.name, self.setting
+        ))
+    }
+
+    /// Explains why proxies get no certificates from this server.
+    pub fn problem(&self, state: &State) -> Option<String> {
+        let cause = match self.method(state) {
+            Ok(method) => self.failure_of(method).or_else(|| self.method_change(state, &method.name))?,
+            Err(cause) => cause,
+        };
+        Some(format!("{} proxies cannot get certificates: {cause}", self.name))
+    }
+
+    fn failure_of(&self, method: &AuthMethod) -> Option<String> {
+        let failure = self.review_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        failure.filter(|(revision, _)| *revision == method.modified).map(|(_, text)| text)
+    }
+
+    /// Detects that the default has moved to another cluster's method, because the oldest method was deleted.
+    ///
+    /// The evidence is the issuance log, so it survives restarts. A review's digest covers the service account's UID: two methods
+    /// that reviewed the same account belong to the same cluster.
+    fn method_change(&self, state: &State, current: &Name) -> Option<String> {
+        if self.configured_method.is_some() {
+            return None;
+        }
+        let reviews = || {
+            state.issuances().after(0).filter_map(|record| match &*record.issuance.grant {
+                Grant::Review(review) if (self.is_own_identity)(&record.issuance.identity) => Some(review),
+                _ => None,
+            })
+        };
+        let former = &reviews().filter(|review| review.method != *current).last()?.method;
+        let accounts: BTreeSet<_> =
+            reviews().filter(|review| review.method == *former).map(|review| review.digest).collect();
+        let is_same_cluster = reviews().any(|review| review.method == *current && accounts.contains(&review.digest));
+        (!is_same_cluster).then(|| {
+            format!(
+                "they were certified through the auth method `{former}`, but the oldest method is now `{current}`, which may belong to \
+                 another cluster; set {} on every server to the right method, and create that method again if it was deleted",
+                self.setting
+            )
+        })
+    }
+}
+
+fn kubernetes_methods(state: &State) -> impl Iterator<Item = &Arc<AuthMethod>> {
+    state.logins().methods().filter(|method| method.kind == KUBERNETES)
+}
