@@ -1,8 +1,8 @@
 //! The token of a login ends with its service account: the leader asks Kubernetes which accounts still stand, some at a time, all the time.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -14,17 +14,20 @@ use carrack_authority::{
 };
 use carrack_host::log;
 use carrack_outside::platform::kubernetes::{KUBERNETES, Kubernetes, Trouble, account::Account, settings::Settings};
-use carrack_raft::{AppliedState, Replica};
+use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use tokio::time::Instant;
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// How many accounts are asked for at once, and how long it rests after that: at most so many requests a second.
 const ACCOUNTS_AT_ONCE: usize = 16;
 const REST: Duration = Duration::from_secs(1);
 /// How often each account is asked for, where they are few.
 const ROUND: Duration = Duration::from_secs(15);
+/// After this many requests in a row without a usable response, a method's remaining accounts wait for the next round. Otherwise the
+/// timeouts of one unreachable cluster would delay the other clusters for hours.
+const UNANSWERED_MAX: usize = 2 * ACCOUNTS_AT_ONCE;
 
 /// The task's name in status.
 pub const NAME: &str = "end logins with their accounts";
@@ -41,8 +44,34 @@ struct Seen {
 struct Round {
     begun: Option<Instant>,
     left: VecDeque<Seen>,
-    /// What could not be found out, by method.
-    troubles: BTreeMap<Name, String>,
+    /// The number of consecutive requests without a usable response, by method.
+    unanswered: BTreeMap<Name, usize>,
+    /// The first postponed account of each method. The next round starts there, so failing accounts cannot starve later ones.
+    postponed: BTreeMap<Name, Account>,
+    /// The error of each account's latest check. It is kept across rounds.
+    errors: BTreeMap<(Name, Account), String>,
+}
+
+impl Round {
+    fn restart(&mut self, mut accounts: Vec<Seen>) {
+        let present: BTreeSet<_> = accounts.iter().map(|seen| (seen.method.clone(), seen.account.clone())).collect();
+        self.errors.retain(|key, _| present.contains(key));
+        let postponed = std::mem::take(&mut self.postponed);
+        accounts.sort_by_key(|seen| postponed.get(&seen.method).is_some_and(|first| seen.account < *first));
+        self.unanswered.clear();
+        (self.begun, self.left) = (Some(Instant::now()), accounts.into());
+    }
+
+    fn record_response(&mut self, method: &Name, is_answered: bool) {
+        let unanswered = self.unanswered.entry(method.clone()).or_default();
+        *unanswered = if is_answered { 0 } else { *unanswered + 1 };
+        if *unanswered >= UNANSWERED_MAX
+            && let Some(next) = self.left.iter().find(|seen| seen.method == *method)
+        {
+            self.postponed.insert(method.clone(), next.account.clone());
+            self.left.retain(|seen| seen.method != *method);
+        }
+    }
 }
 
 /// Deletes the tokens of accounts that are gone, or have been made anew.
@@ -59,49 +88,58 @@ impl AccountsTask {
 
     /// The accounts that are asked for now; none: it rests until the next round.
     fn next(&self, state: &State) -> Result<Vec<Seen>, Duration> {
-        let mut round = self.round.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut round = self.round();
         if round.left.is_empty() {
             let rest = round.begun.map(|begun| ROUND.saturating_sub(begun.elapsed()));
             if let Some(rest) = rest.filter(|rest| !rest.is_zero()) {
                 return Err(rest);
             }
-            *round = Round { begun: Some(Instant::now()), left: seen(state), troubles: BTreeMap::new() };
+            round.restart(seen(state));
         }
         let count = round.left.len().min(ACCOUNTS_AT_ONCE);
         Ok(round.left.drain(..count).collect())
     }
 
-    async fn look_at(&self, state: &State, seen: Seen) -> Result<(), StepError> {
+    fn round(&self) -> MutexGuard<'_, Round> {
+        self.round.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn check_and_record(&self, state: &State, seen: Seen) {
+        let result = self.check(state, &seen).await;
+        let key = (seen.method, seen.account);
+        match result {
+            Ok(()) => drop(self.round().errors.remove(&key)),
+            Err(error) => {
+                let error = chain_of(&*error);
+                if self.round().errors.insert(key.clone(), error.clone()).as_ref() != Some(&error) {
+                    log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check a service account");
+                }
+            }
+        }
+    }
+
+    async fn check(&self, state: &State, seen: &Seen) -> Result<(), StepError> {
         let Some(method) = state.logins().method(&seen.method) else { return Ok(()) };
         let settings = Settings::stored(&method.config)?;
-        match self.kubernetes.stands(&seen.method, &settings, &seen.account).await {
+        let exists = self.kubernetes.stands(&seen.method, &settings, &seen.account).await;
+        self.round().record_response(&seen.method, !matches!(exists, Err(Trouble::Away(_) | Trouble::Busy)));
+        match exists {
             Ok(true) | Err(Trouble::Busy) => Ok(()),
             Ok(false) if planted::is(Bug::LoginOutlivesAccount) => Ok(()),
             Ok(false) => {
                 let (method, count) = (seen.method.as_str(), seen.tokens.len());
                 log::info!(method, account = %seen.account, count, "a service account was deleted, and with it the tokens of its logins");
-                for accessor in seen.tokens {
-                    propose(&self.replica, Command::DeleteToken { accessor }).await?;
+                for &accessor in &seen.tokens {
+                    let deleted = propose(&self.replica, Command::DeleteToken { accessor }).await;
+                    deleted.map_err(|error| {
+                        format!("it was deleted, but deleting its tokens failed: {}", chain_of(&*error))
+                    })?;
                 }
                 Ok(())
             }
-            Err(trouble) => {
-                let mut round = self.round.lock().unwrap_or_else(PoisonError::into_inner);
-                // The others of this cluster would fare alike.
-                round.left.retain(|other| other.method != seen.method);
-                round.troubles.insert(seen.method, trouble.to_string());
-                Ok(())
-            }
+            Err(Trouble::Reviewer(why)) => Err(format!("the reviewer token: {why}").into()),
+            Err(trouble) => Err(format!("the API server: {trouble}").into()),
         }
-    }
-
-    /// What could not be found out in the round that is over.
-    fn trouble(&self) -> Option<String> {
-        let round = self.round.lock().unwrap_or_else(PoisonError::into_inner);
-        let texts = round.troubles.iter().map(|(method, why)| format!("auth method `{method}`: {why}"));
-        let texts = texts.collect::<Vec<_>>().join("; ");
-        let text = || format!("it is not known whether service accounts that have logged in still stand: {texts}");
-        (!texts.is_empty()).then(text)
     }
 }
 
@@ -118,15 +156,26 @@ impl Task for AccountsTask {
         &[]
     }
 
+    fn lasting_errors(&self) -> Option<String> {
+        let mut failures = ItemFailures::default();
+        for ((method, account), error) in &self.round().errors {
+            failures.add(
+                format_args!("{}/{}", account.namespace, account.name),
+                format_args!("auth method `{method}`: {error}"),
+            );
+        }
+        let summary = failures.summary()?;
+        Some(format!("it is not known whether service accounts that have logged in still stand: {summary}"))
+    }
+
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             match self.next(&observed.state) {
                 Ok(accounts) => {
-                    let looks = accounts.into_iter().map(|seen| self.look_at(&observed.state, seen));
-                    join_all(looks).await.into_iter().collect::<Result<(), _>>()?;
+                    join_all(accounts.into_iter().map(|seen| self.check_and_record(&observed.state, seen))).await;
                     Ok(Step::Idle(REST))
                 }
-                Err(rest) => self.trouble().map_or(Ok(Step::Idle(rest)), |trouble| Err(trouble.into())),
+                Err(rest) => Ok(Step::Idle(rest)),
             }
         }
         .boxed()
@@ -134,7 +183,7 @@ impl Task for AccountsTask {
 }
 
 /// The accounts whose logins have tokens.
-fn seen(state: &State) -> VecDeque<Seen> {
+fn seen(state: &State) -> Vec<Seen> {
     let mut found: BTreeMap<(Name, Account), Vec<AccessorId>> = BTreeMap::new();
     for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
         for accessor in state.acl().logins_of(&method.name) {
@@ -145,4 +194,41 @@ fn seen(state: &State) -> VecDeque<Seen> {
         }
     }
     found.into_iter().map(|((method, account), tokens)| Seen { method, account, tokens }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accounts() -> Vec<Seen> {
+        let of_method = |method: &'static str| {
+            (0..3 * UNANSWERED_MAX).map(move |number| Seen {
+                method: Name::parse("auth method", method).unwrap(),
+                account: Account { namespace: "shop".into(), name: format!("{number:03}"), uid: "uid".into() },
+                tokens: Vec::new(),
+            })
+        };
+        of_method("down").chain(of_method("up")).collect()
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_cluster_is_postponed_and_none_of_its_accounts_starves() {
+        let (mut round, mut checked_while_down) = (Round::default(), BTreeSet::new());
+        for _ in 0..3 {
+            round.restart(accounts());
+            let (mut up, mut down) = (0, 0);
+            while let Some(seen) = round.left.pop_front() {
+                let is_up = seen.method.as_str() == "up";
+                round.record_response(&seen.method, is_up);
+                if is_up {
+                    up += 1;
+                } else {
+                    down += 1;
+                    checked_while_down.insert(seen.account);
+                }
+            }
+            assert_eq!((up, down), (3 * UNANSWERED_MAX, UNANSWERED_MAX));
+        }
+        assert_eq!(checked_while_down.len(), 3 * UNANSWERED_MAX);
+    }
 }

@@ -15,7 +15,7 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use super::server_ca::replacement;
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// How often it is looked again at what comes first.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
@@ -49,19 +49,27 @@ impl Task for CompromiseTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let state = &observed.state;
+            let mut failures = ItemFailures::default();
             for server in state.compromised_servers() {
-                if let Some(command) = self.command(state, server)? {
-                    propose(&self.replica, command).await?;
+                let result = self.advance(state, server).await;
+                let item = format!("server {} of {}", server.node, server.datacenter);
+                if failures.check(item, result) == Some(Step::Acted) {
                     return Ok(Step::Acted);
                 }
             }
-            Ok(Step::Idle(LOOK_AGAIN))
+            failures.into_result(Step::Idle(LOOK_AGAIN))
         }
         .boxed()
     }
 }
 
 impl CompromiseTask {
+    async fn advance(&self, state: &State, server: &CompromisedServer) -> Result<Step, StepError> {
+        let Some(command) = self.command(state, server)? else { return Ok(Step::Idle(LOOK_AGAIN)) };
+        propose(&self.replica, command).await?;
+        Ok(Step::Acted)
+    }
+
     /// The next step about this server; `None`: something else comes first.
     fn command(&self, state: &State, server: &CompromisedServer) -> Result<Option<Command>, StepError> {
         let CompromisedServer { datacenter, node, reason, .. } = server;

@@ -15,7 +15,7 @@ use carrack_host::{
 };
 use carrack_outside::platform::remote::{Remote, body_of, failed};
 use carrack_raft::{AppliedState, Replica};
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use serde_json::Value;
 
 use crate::server::{
@@ -56,20 +56,21 @@ impl Task for FederatedBundlesTask {
             if state.primary().is_some() {
                 return Ok(Step::Idle(LOOK_AGAIN));
             }
-            let (bundle, endpoint) = match self.troubles.due(state) {
-                Due::Now(bundle, endpoint) => (bundle, endpoint),
-                Due::In(pause) => return Ok(Step::Idle(pause)),
-            };
-            let renewed = self.renew(&bundle, &endpoint).await;
-            let (document, pace, trouble) = match renewed {
-                Ok((document, pace)) => (document, pace, None),
-                Err(why) => (bundle.document.clone(), PACE_MIN, Some(why)),
-            };
-            let trust_domain = bundle.trust_domain.clone();
-            if let Some(why) = trouble.as_ref().filter(|why| self.troubles.of(&bundle).as_ref() != Some(*why)) {
-                log::warn!(%trust_domain, url = endpoint.url, why, "a bundle is not renewed: the one from before counts");
+            // All due bundles are fetched together. In sequence, a few endpoints that time out would be due again before the rest had a turn.
+            let mut refreshes = Vec::new();
+            for _ in state.federated_bundles() {
+                let Due::Now(bundle, endpoint) = self.troubles.due(state) else { break };
+                // Postponing it makes `due` return the next one.
+                let (trust_domain, error) = (bundle.trust_domain.clone(), self.troubles.of(&bundle));
+                self.troubles.asked(trust_domain, endpoint.clone(), bundle.document.clone(), PACE_MIN, error);
+                refreshes.push(self.refresh(bundle, endpoint));
             }
-            self.troubles.asked(trust_domain, endpoint, document, pace, trouble);
+            if refreshes.is_empty()
+                && let Due::In(pause) = self.troubles.due(state)
+            {
+                return Ok(Step::Idle(pause));
+            }
+            join_all(refreshes).await;
             Ok(Step::Acted)
         }
         .boxed()
@@ -77,6 +78,19 @@ impl Task for FederatedBundlesTask {
 }
 
 impl FederatedBundlesTask {
+    /// Renews a bundle, and records the result and the time of the next attempt.
+    async fn refresh(&self, bundle: Arc<FederatedBundle>, endpoint: BundleEndpoint) {
+        let (document, pace, trouble) = match self.renew(&bundle, &endpoint).await {
+            Ok((document, pace)) => (document, pace, None),
+            Err(why) => (bundle.document.clone(), PACE_MIN, Some(why)),
+        };
+        let trust_domain = bundle.trust_domain.clone();
+        if let Some(why) = trouble.as_ref().filter(|why| self.troubles.of(&bundle).as_ref() != Some(*why)) {
+            log::warn!(%trust_domain, url = endpoint.url, why, "a bundle is not renewed: the one from before counts");
+        }
+        self.troubles.asked(trust_domain, endpoint, document, pace, trouble);
+    }
+
     /// Asks for a bundle, and records it if it is another one; what it is, and when to ask again.
     async fn renew(&self, bundle: &FederatedBundle, endpoint: &BundleEndpoint) -> Result<(String, Duration), String> {
         let client = match &endpoint.profile {

@@ -17,7 +17,7 @@ use carrack_outside::provider::Providers;
 use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// The shortest pause: what is waited for ends at a whole second.
 const LOOK_SOON: Duration = Duration::from_secs(1);
@@ -60,23 +60,28 @@ impl Task for PruneTask {
         async move {
             let now = observed.state.now();
             let (prunes, look_again) = prune(&observed.state, now);
+            let mut failures = ItemFailures::default();
             for Prune { root, expected } in &prunes {
                 self.leave(&observed.state, root).await;
-                propose(&self.replica, Command::PruneRoot { root: *root, expected: *expected }).await?;
-                log::info!(%root, "nothing depends on the retired root any more: it has left the bundle");
+                let result = propose(&self.replica, Command::PruneRoot { root: *root, expected: *expected }).await;
+                if failures.check(format_args!("root {root}"), result).is_some() {
+                    log::info!(%root, "nothing depends on the retired root any more: it has left the bundle");
+                }
             }
             let (drained, is_draining) = compromised(&observed.state);
             for root in &drained {
                 let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
-                propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await?;
-                log::warn!(%root, "no leaf in use is under the compromised root any more: it has left the bundle");
+                let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;
+                if failures.check(format_args!("root {root}"), result).is_some() {
+                    log::warn!(%root, "no leaf in use is under the compromised root any more: it has left the bundle");
+                }
             }
             if is_draining {
                 // Nobody is told when a leaf is issued anew.
-                return Ok(Step::Idle(LOOK_SOON));
+                return failures.into_result(Step::Idle(LOOK_SOON));
             }
             let pause = look_again.map_or(LOOK_AGAIN, |at| at.since(now).clamp(LOOK_SOON, LOOK_AGAIN));
-            Ok(if prunes.is_empty() && drained.is_empty() { Step::Idle(pause) } else { Step::Acted })
+            failures.into_result(if prunes.is_empty() && drained.is_empty() { Step::Idle(pause) } else { Step::Acted })
         }
         .boxed()
     }

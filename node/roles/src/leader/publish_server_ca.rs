@@ -7,18 +7,24 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{WatchKey, root::Ca, spiffe::Name, x509::pem};
+use carrack_authority::{WatchKey, login::AuthMethod, root::Ca, spiffe::Name, x509::pem};
 use carrack_outside::platform::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
 use carrack_raft::AppliedState;
-use futures::future::{BoxFuture, FutureExt};
+use futures::{
+    StreamExt,
+    future::{BoxFuture, FutureExt, join_all},
+    stream,
+};
 use tokio::time::Instant;
 
-use crate::server::task::{Runs, Step, StepError, Task};
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task};
 
 /// How often the roots are sent again that have not changed.
 const AGAIN: Duration = Duration::from_secs(600);
 /// How long it rests between two looks.
 const REST: Duration = Duration::from_secs(10);
+/// Concurrent requests to one cluster. Logins share its connections, so this is well below their limit.
+const NAMESPACES_AT_ONCE: usize = 16;
 
 /// The task's name in status.
 pub const NAME: &str = "publish the server CA in Kubernetes";
@@ -44,6 +50,32 @@ impl PublishServerCaTask {
         let sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
         sent.get(place).is_none_or(|sent| sent.roots != roots || sent.at.elapsed() >= AGAIN)
     }
+
+    /// Publishes to each namespace of the method that is due. Returns the items that failed, each with its error.
+    async fn publish_all(&self, method: &AuthMethod, roots: &str) -> Vec<(String, String)> {
+        let name = &method.name;
+        let settings = match Settings::stored(&method.config) {
+            Ok(settings) => settings,
+            Err(error) => return vec![(format!("auth method `{name}`"), error)],
+        };
+        let places = settings.server_ca_namespaces.iter().map(|namespace| (name.clone(), namespace.clone()));
+        let due = places.filter(|place| self.is_due(place, roots));
+        let requests: Vec<_> = due.map(|place| self.publish(place, &settings, roots).boxed()).collect();
+        let failures: Vec<_> = stream::iter(requests).buffer_unordered(NAMESPACES_AT_ONCE).collect().await;
+        let mut failures: Vec<_> = failures.into_iter().flatten().collect();
+        failures.sort();
+        failures
+    }
+
+    async fn publish(&self, place: (Name, String), settings: &Settings, roots: &str) -> Option<(String, String)> {
+        let (method, namespace) = &place;
+        if let Err(error) = self.kubernetes.publish_server_ca(method, settings, namespace, roots).await {
+            return Some((format!("namespace {namespace}"), format!("auth method `{method}`: {error}")));
+        }
+        let sent = Sent { roots: roots.into(), at: Instant::now() };
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner).insert(place, sent);
+        None
+    }
 }
 
 impl Task for PublishServerCaTask {
@@ -64,31 +96,15 @@ impl Task for PublishServerCaTask {
             let state = &observed.state;
             let roots: Vec<_> = state.roots(Ca::Server).bundle().iter().map(|it| it.made.certificate.clone()).collect();
             let roots = pem::encode_certificates(&roots);
-            let mut troubles = Vec::new();
-            for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
-                let settings = Settings::stored(&method.config)?;
-                for namespace in &settings.server_ca_namespaces {
-                    let place = (method.name.clone(), namespace.clone());
-                    if !self.is_due(&place, &roots) {
-                        continue;
-                    }
-                    match self.kubernetes.publish_server_ca(&method.name, &settings, namespace, &roots).await {
-                        Ok(()) => {
-                            let sent = Sent { roots: roots.clone(), at: Instant::now() };
-                            self.sent.lock().unwrap_or_else(PoisonError::into_inner).insert(place, sent);
-                        }
-                        Err(trouble) => {
-                            troubles.push(format!("auth method `{}`: {trouble}", method.name));
-                            // The others of this cluster would fare alike, and each would take its time.
-                            break;
-                        }
-                    }
-                }
+            self.sent.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, sent| sent.at.elapsed() < AGAIN);
+            let methods = state.logins().methods().filter(|method| method.kind == KUBERNETES);
+            let requests: Vec<_> = methods.map(|method| self.publish_all(method, &roots)).collect();
+            let mut failures = ItemFailures::default();
+            for (item, error) in join_all(requests).await.into_iter().flatten() {
+                failures.add(item, error);
             }
-            if troubles.is_empty() {
-                return Ok(Step::Idle(REST));
-            }
-            Err(format!("pods may not find the server CA as it is now: {}", troubles.join("; ")).into())
+            let Some(summary) = failures.summary() else { return Ok(Step::Idle(REST)) };
+            Err(format!("pods may not find the current server CA: {summary}").into())
         }
         .boxed()
     }

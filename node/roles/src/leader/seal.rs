@@ -15,7 +15,7 @@ use carrack_outside::provider::{BuiltinProvider, SealTo};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// Keeps root keys and the settings of CA providers openable by each server, and by no other.
 pub struct SealTask {
@@ -48,10 +48,12 @@ impl Task for SealTask {
             if reseals.is_empty() {
                 return Ok(Step::Idle(LOOK_AGAIN));
             }
+            let mut failures = ItemFailures::default();
             for reseal in reseals {
-                self.reseal(reseal).await?;
+                let item = reseal.sealed.to_string();
+                failures.check(item, self.reseal(reseal).await);
             }
-            Ok(Step::Acted)
+            failures.into_result(Step::Acted)
         }
         .boxed()
     }
@@ -61,7 +63,7 @@ impl SealTask {
     async fn reseal(&self, reseal: Reseal) -> Result<(), StepError> {
         let Some(former) = reseal.sealed.key() else { return Ok(()) };
         let seal_to = SealTo { slots: reseal.slots, recovery: reseal.recovery };
-        let anew = self.builtin.reseal(former, &seal_to).map_err(|error| format!("{}: {error}", reseal.sealed))?;
+        let anew = self.builtin.reseal(former, &seal_to).map_err(|error| error.to_string())?;
         let command = match reseal.sealed {
             Sealed::Root(ca, root) => {
                 Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }

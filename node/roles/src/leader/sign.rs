@@ -18,7 +18,7 @@ use carrack_outside::provider::{BuiltinProvider, IssuerToSign, Providers, builti
 use carrack_raft::{AppliedState, Replica, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// How long a server certificate lives: it is renewed at half of it.
 pub const SERVER_CERTIFICATE_TTL: Duration = Duration::from_secs(30 * 86_400);
@@ -57,21 +57,16 @@ impl SignTask {
         if certificates.is_empty() && issuers.is_empty() {
             return Ok(Step::Idle(LOOK_AGAIN));
         }
-        let mut failure = None;
+        let mut failures = ItemFailures::default();
         for request in certificates {
-            let name = request.member.name.clone();
-            if let Err(error) = self.sign_server(state, request).await {
-                failure =
-                    Some(format!("the server certificate of {name}: {}", carrack_raft::error_chain::chain_of(&*error)));
-            }
+            let item = format!("the server certificate of {}", request.member.name);
+            failures.check(item, self.sign_server(state, request).await);
         }
         for request in issuers {
-            let name = request.member.name.clone();
-            if let Err(error) = self.sign_issuer(state, request).await {
-                failure = Some(format!("the issuer of {name}: {}", carrack_raft::error_chain::chain_of(&*error)));
-            }
+            let item = format!("the issuer of {}", request.member.name);
+            failures.check(item, self.sign_issuer(state, request).await);
         }
-        failure.map_or(Ok(Step::Acted), |failure| Err(failure.into()))
+        failures.into_result(Step::Acted)
     }
 
     async fn sign_server(&self, state: &State, wanted: SignServerCertificate) -> Result<(), StepError> {

@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -24,6 +25,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 const AFTER_CHANGE: Duration = Duration::from_secs(1);
 /// How long an observation may take before it counts as failed.
 const OBSERVE_WITHIN: Duration = Duration::from_secs(5);
+/// The most failed items that one task names in `status`. The rest are counted.
+const FAILURES_NAMED_MAX: usize = 64;
 
 /// What a step came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +39,40 @@ pub enum Step {
 
 /// Why a step failed, in words for the operator.
 pub type StepError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Collects the errors of independent items, so that a task can continue with the others and report them together.
+#[derive(Debug, Default)]
+pub(crate) struct ItemFailures {
+    items_by_error: BTreeMap<String, Vec<String>>,
+    count: usize,
+}
+
+impl ItemFailures {
+    pub(crate) fn add(&mut self, item: impl Display, error: impl Display) {
+        self.count += 1;
+        if self.count <= FAILURES_NAMED_MAX {
+            self.items_by_error.entry(error.to_string()).or_default().push(item.to_string());
+        }
+    }
+
+    /// Records the error of `result`, or returns its value.
+    pub(crate) fn check<T>(&mut self, item: impl Display, result: Result<T, StepError>) -> Option<T> {
+        result.map_err(|error| self.add(item, chain_of(&*error))).ok()
+    }
+
+    /// Names the failed items, grouped by error.
+    pub(crate) fn summary(&self) -> Option<String> {
+        let named = self.items_by_error.iter().map(|(error, items)| format!("{}: {error}", items.join(", ")));
+        let unnamed = self.count.saturating_sub(FAILURES_NAMED_MAX);
+        let rest = (unnamed > 0).then(|| format!("and {unnamed} more"));
+        (self.count > 0).then(|| named.chain(rest).collect::<Vec<_>>().join("; "))
+    }
+
+    /// Returns `step` if no item failed.
+    pub(crate) fn into_result(self, step: Step) -> Result<Step, StepError> {
+        self.summary().map_or(Ok(step), |summary| Err(summary.into()))
+    }
+}
 
 /// Who runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +93,10 @@ pub trait Task: Send + Sync + 'static {
     fn watches(&self) -> &'static [WatchKey];
     /// What its trouble is about: the trouble is forgotten when that changes.
     fn troubled_by(&self) -> Option<WatchKey> {
+        None
+    }
+    /// Errors to report after a successful step. Unlike a failed step, they do not delay the next one.
+    fn lasting_errors(&self) -> Option<String> {
         None
     }
     /// Decides on what was observed, and does at most one thing.
@@ -126,7 +167,7 @@ async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
         };
         let pause = match result {
             Ok(step) => {
-                troubles.set(task.name(), None);
+                troubles.set(task.name(), task.lasting_errors());
                 backoff = BACKOFF_MIN;
                 match step {
                     Step::Acted => continue,
@@ -193,4 +234,21 @@ async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState
 pub(crate) async fn propose(replica: &Replica, command: Command) -> Result<Outcome, StepError> {
     let proposed = replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
     Ok(proposed.outcome.accepted()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_items_are_named_up_to_a_bound() {
+        let mut failures = ItemFailures::default();
+        assert_eq!((failures.check("a", Ok(1)), failures.summary()), (Some(1), None));
+        for (item, error) in [("b", "denied"), ("c", "missing"), ("d", "denied")] {
+            assert_eq!(failures.check::<()>(item, Err(error.into())), None);
+        }
+        assert_eq!(failures.summary().unwrap(), "b, d: denied; c: missing");
+        (0..FAILURES_NAMED_MAX).for_each(|item| failures.add(item, "slow"));
+        assert!(failures.into_result(Step::Acted).unwrap_err().to_string().ends_with("60: slow; and 3 more"));
+    }
 }
