@@ -290,7 +290,7 @@ fn an_agent_joins_by_the_token_of_its_pod_and_is_named_by_its_host() {
         .into();
     // A rule that gives a service makes nobody a node.
     let refused = agent.start_in_vain(None).output_or_reason().expect_err("no rule names a node");
-    assert!(refused.contains("--bind-type node --bind-name '${pod.node}'"), "{refused}");
+    assert!(refused.contains("--bind-type node --bind-name '${pod.uid}'"), "{refused}");
     let rule = json!({ "AuthMethod": "k8s", "BindType": "node", "BindName": "${pod.node}",
         "Selector": "serviceaccount.namespace == shop and pod.name == \"web-1\"" });
     let made = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("an answer comes");

@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -45,6 +45,7 @@ use carrack_roles::{
         leaf_cache::LeafCache,
         link::Link,
         own::OwnCertificateTask,
+        registration,
         report::report,
     },
     server::{agent_token::AgentTokenText, grpc_client::reason},
@@ -174,6 +175,27 @@ impl Agent {
     /// Boxed for the reason that [`crate::Server::start`] gives.
     pub fn start(options: AgentOptions, ports: AgentPorts) -> BoxFuture<'static, Result<Self, AgentStartError>> {
         Box::pin(Self::join_and_run(options, ports))
+    }
+
+    /// Whether the servers reject the agent in `data_dir`, because it was removed or another agent took its name.
+    pub async fn is_rejected(
+        data_dir: &Path,
+        servers: Vec<String>,
+        ports: &AgentPorts,
+    ) -> Result<bool, AgentStartError> {
+        let directory = AgentDirectory::open(data_dir, &ports.place)?;
+        let Some((_, mut contacts)) = directory.joined()? else { return Ok(false) };
+        contacts.servers.extend(servers);
+        let identity = Arc::new(ServerIdentity::default());
+        identity.show(&directory.credential(&*ports.key_maker)?)?;
+        let wall_clock = ports.wall_clock.clone();
+        let clock = TlsClock::new(move || wall_clock.now());
+        Ok(registration::is_rejected(&contacts, &identity, &ports.network, &clock).await)
+    }
+
+    /// Discards the identity and the key in `data_dir`, so that the next start joins as a new agent.
+    pub fn reset(data_dir: &Path, ports: &AgentPorts) -> Result<(), AgentStartError> {
+        Ok(AgentDirectory::open(data_dir, &ports.place)?.reset(&*ports.key_maker)?)
     }
 
     async fn join_and_run(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {

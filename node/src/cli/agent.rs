@@ -2,8 +2,11 @@
 
 use std::path::PathBuf;
 
-use carrack_assembly::AgentOptions;
-use carrack_host::config::{Loaded, agent::AgentConfig};
+use carrack_assembly::{Agent, AgentOptions, AgentPorts};
+use carrack_host::{
+    config::{Loaded, agent::AgentConfig},
+    telemetry::hardening::harden_process,
+};
 use carrack_roles::{agent::directory::AGENT_FILE, server::token_text::BadToken};
 use clap::{Args, Subcommand};
 use serde::Deserialize;
@@ -21,6 +24,7 @@ use super::{
 };
 
 const ROUTE: &str = "/v1/carrack/agents";
+const LOGIN_ROUTE: &str = "/v1/carrack/agent-login";
 const CACHE_ROUTE: &str = "/v1/carrack/agent/cache";
 
 /// Runs the agent of this host, or asks about agents.
@@ -64,19 +68,62 @@ pub enum AgentCommand {
     },
 }
 
+/// The result of `--login`.
+pub(super) struct AgentLogin {
+    /// The one-time token with which the agent joins.
+    pub(super) token: String,
+    /// Messages for the log, which is not set up yet during the login.
+    pub(super) warnings: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct LoginResponse {
+    token: String,
+    node_name: String,
+    /// Present if another agent has this name.
+    warning: Option<String>,
+}
+
 impl AgentArgs {
-    /// What `--login` gives: the token with which the agent joins. One that has joined needs none.
-    pub(super) fn log_in(&self, client: impl FnOnce() -> Result<Client, CliError>) -> Result<Option<String>, CliError> {
+    /// Performs `--login`, unless the agent has joined and the servers do not reject it.
+    ///
+    /// This happens only at a start. If running agents logged in again, two with the same name would displace each other forever.
+    pub(super) fn log_in(
+        &self,
+        client: impl FnOnce() -> Result<Client, CliError>,
+    ) -> Result<Option<AgentLogin>, CliError> {
         let Some(method) = &self.login else { return Ok(None) };
-        if self.config.load()?.config.data_dir.join(AGENT_FILE).exists() {
-            return Ok(None);
+        let (config, ports) = (self.config.load()?.config, AgentPorts::of_machine());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|source| CliError::Setup { what: "the runtime", source: source.into() })?;
+        let has_joined = config.data_dir.join(AGENT_FILE).exists();
+        if has_joined {
+            // The check loads the agent's private key.
+            harden_process();
+            let servers = config.server_addresses.iter().map(ToString::to_string).collect();
+            if !runtime.block_on(Agent::is_rejected(&config.data_dir, servers, &ports))? {
+                return Ok(None);
+            }
         }
         let shown = ShownArgs { method: method.clone(), bearer_token_file: self.bearer_token_file.clone() };
         let (client, body) = (client()?, shown.body()?);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|source| CliError::Setup { what: "the runtime", source: source.into() })?;
-        let answer = runtime.block_on(client.post("/v1/carrack/agent-login", &body))?;
-        Ok(answer["Token"].as_str().map(str::to_owned))
+        let response = runtime.block_on(client.post(LOGIN_ROUTE, &body))?;
+        let LoginResponse { token, node_name, warning } = client.typed(LOGIN_ROUTE, &response)?;
+        let mut warnings = Vec::new();
+        if has_joined {
+            Agent::reset(&config.data_dir, &ports)?;
+            warnings.push(
+                "this agent was removed or displaced by another agent, so it logged in again with a new key".into(),
+            );
+        }
+        if warning.is_some() {
+            warnings.push(format!(
+                "this agent displaces the agent that was registered as `{node_name}`. If that one still runs, it stops serving; give each \
+                 agent its own name in the node binding rule of the auth method `{method}`, such as `${{pod.uid}}` for sidecars"
+            ));
+        }
+        Ok(Some(AgentLogin { token, warnings }))
     }
 
     /// The validated configuration, and how the agent runs with it. `token`: what a login gave.

@@ -20,7 +20,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::timeout;
 
 use super::{
-    agent::AgentArgs,
+    agent::{AgentArgs, AgentLogin},
     dev::{self, DevOptions, Progress},
     error::CliError,
     server::{DevArgs, ServerArgs},
@@ -67,13 +67,16 @@ pub(super) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
 /// Runs the agent of this host until it is asked to stop.
 pub(super) fn agent(
     arguments: &AgentArgs,
-    token: Option<&String>,
+    login: Option<&AgentLogin>,
     output: &mut (dyn Write + Send),
 ) -> Result<(), CliError> {
-    let (loaded, options) = arguments.resolve(token)?;
+    let (loaded, options) = arguments.resolve(login.map(|login| &login.token))?;
     let reloaded = Reloaded { started: loaded.clone(), read: &|| arguments.config.load(), log: |config| &config.log };
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
+    for warning in login.iter().flat_map(|login| &login.warnings) {
         tracing::warn!("{warning}");
     }
     harden_process();

@@ -191,6 +191,18 @@ impl AgentDirectory {
         if let Some(key) = self.key(maker)? {
             return Ok(key);
         }
+        self.generate_key(maker)
+    }
+
+    /// Discards the identity and the key of an agent that the servers have rejected. The key may be the reason for its removal, so it
+    /// must not become valid again.
+    pub fn reset(&self, maker: &dyn KeyMaker) -> Result<(), AgentDirectoryError> {
+        // In this order, a crash never leaves a joined directory whose certificate does not match its key.
+        self.forget()?;
+        self.generate_key(maker).map(drop)
+    }
+
+    fn generate_key(&self, maker: &dyn KeyMaker) -> Result<SecretKey, AgentDirectoryError> {
         let key = maker.make(OWN_KEY_KIND).map_err(|source| self.bad_key(source))?;
         self.keys.write(KeySlot::Agent, key.to_pem().as_bytes()).map_err(|source| self.bad_store(source))?;
         Ok(key)

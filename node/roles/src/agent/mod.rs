@@ -10,4 +10,5 @@ pub mod leaf_cache;
 pub mod leaf_source;
 pub mod link;
 pub mod own;
+pub mod registration;
 pub mod report;

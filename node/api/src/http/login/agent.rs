@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::response::Response;
+use carrack_authority::spiffe::Name;
 use carrack_host::log;
 
 use super::{
@@ -10,7 +11,7 @@ use super::{
     Shown,
     binding::Granted,
     method_of, named_method,
-    platform::Platform,
+    platform::{Platform, Proof},
     trial::tried,
 };
 
@@ -44,10 +45,39 @@ pub(in crate::http) async fn login(call: Call) -> Result<Response, HttpError> {
             agent_token(&call, node.clone(), JOINED_WITHIN).await
         }
         [] => Err(HttpError::PermissionDenied(format!(
-            "no binding rule of the auth method `{name}` lets who has shown this token be a node: an operator makes one with `carrack acl binding-rule create --method {name} --bind-type node --bind-name '${{pod.node}}'`"
+            "no binding rule of the auth method `{name}` gives this token a node name; {}",
+            node_rule_advice(&name, &proof)
         ))),
         [one, other, ..] => Err(HttpError::PermissionDenied(format!(
             "the binding rules of the auth method `{name}` let this token be the nodes {one} and {other}, and an agent is one: delete a rule"
         ))),
     }
+}
+
+/// Recommends a rule that gives each agent its own name. An agent that joins under a name in use displaces the agent that has it.
+fn node_rule_advice(method: &Name, proof: &Proof) -> String {
+    let create = format!("carrack acl binding-rule create --method {method}");
+    let Some(account) = &proof.account else {
+        return format!(
+            "create one with `{create} --selector SELECTOR --bind-type node --bind-name '${{value.NAME}}'`, where the selector matches \
+             only agents and NAME is a mapped claim that differs for every agent"
+        );
+    };
+    if proof.fields["pod"]["uid"] == "" {
+        return "the token is not bound to a pod, so `${pod.uid}` and `${pod.node}` are empty; log in with the token that Kubernetes \
+                mounts into the agent's pod"
+            .into();
+    }
+    // An annotation can replace the name with arbitrary text, which does not belong in a shell command.
+    let (field, value) = if proof.fields["serviceaccount"]["name"] == account.name {
+        ("name", &account.name)
+    } else {
+        ("uid", &account.uid)
+    };
+    let selector =
+        format!("serviceaccount.namespace == \"{}\" and serviceaccount.{field} == \"{value}\"", account.namespace);
+    format!(
+        "create one with `{create} --selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'`, which gives each pod its own \
+         name. Bind `${{pod.node}}` instead only for a DaemonSet: agents that share a name displace each other"
+    )
 }
