@@ -1,12 +1,14 @@
-//! `carrack acl auth-method` and `carrack acl binding-rule`: whose word is taken for who a workload is, and what it gets for that.
+//! `carrack acl binding-rule`: the rules that decide which identities and permissions a login receives.
 
-use std::path::{Path, PathBuf};
+mod method;
 
-use carrack_host::keys::public::blocks;
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+pub(super) use self::method::MethodCommand;
 use super::{
     acl::deleted,
     acl_grants::change,
@@ -14,82 +16,9 @@ use super::{
     client::Client,
     error::CliError,
     files,
-    output::{Format, Output, or_dash},
+    output::{Fact, Format, Output, or_dash},
     scope::{NamespaceSelection, is_listed, outside_namespace},
-    token::duration_text,
 };
-
-/// Auth methods.
-#[derive(Clone, Debug, Subcommand)]
-pub enum MethodCommand {
-    /// Create an auth method, or replace the one of this name
-    Create {
-        /// Its name: workloads log in with it
-        #[arg(long)]
-        name: String,
-        /// `kubernetes` has a cluster review service account tokens; `jwt` verifies tokens that any platform has signed
-        #[arg(long = "type", default_value = "jwt")]
-        kind: String,
-        /// File with its settings in JSON, such as JWKSURL and ClaimMappings
-        #[arg(long, value_name = "FILE")]
-        config: Option<PathBuf>,
-        /// Address and credentials of a Kubernetes API server
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        /// File with public keys of the platform: PEM, or a key set (JWKS); may be given several times
-        #[arg(long, value_name = "FILE")]
-        keys: Vec<PathBuf>,
-        /// A note for people
-        #[arg(long, default_value = "")]
-        description: String,
-        /// How long a login lasts; default: as long as its workload renews its leaf
-        #[arg(long, value_name = "DURATION", value_parser = duration_text)]
-        max_token_ttl: Option<String>,
-    },
-    /// Show an auth method
-    Read {
-        /// Its name
-        #[arg(value_name = "NAME")]
-        name: String,
-    },
-    /// List the auth methods
-    List,
-    /// Delete an auth method and the tokens of its logins
-    Delete {
-        /// Its name
-        #[arg(value_name = "NAME")]
-        name: String,
-    },
-}
-
-/// How a cluster of Kubernetes is asked. Servers that run in its pods know all of it by themselves.
-#[derive(Clone, Debug, Args)]
-pub struct ClusterArgs {
-    /// The API server: a host, host:port or URL
-    #[arg(long, value_name = "ADDRESS")]
-    kubernetes_host: Option<String>,
-    /// File with the CA of the API server
-    #[arg(long, value_name = "FILE")]
-    kubernetes_ca_cert: Option<PathBuf>,
-    /// File with the token of a service account that may create tokenreviews and get serviceaccounts
-    #[arg(long, value_name = "FILE")]
-    kubernetes_service_account_jwt: Option<PathBuf>,
-}
-
-impl ClusterArgs {
-    fn add_to(&self, config: &mut Value) -> Result<(), CliError> {
-        if let Some(host) = &self.kubernetes_host {
-            config["Host"] = json!(host);
-        }
-        if let Some(file) = &self.kubernetes_ca_cert {
-            config["CACert"] = json!(files::public_text(file)?.trim());
-        }
-        if let Some(file) = &self.kubernetes_service_account_jwt {
-            config["ServiceAccountJWT"] = json!(files::text(file)?.trim());
-        }
-        Ok(())
-    }
-}
 
 /// Binding rules.
 #[derive(Clone, Debug, Subcommand)]
@@ -200,21 +129,6 @@ impl ShownArgs {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Method {
-    name: String,
-    #[serde(rename = "Type")]
-    kind: String,
-    #[serde(default)]
-    description: String,
-    #[serde(rename = "MaxTokenTTL")]
-    max_token_ttl: Option<String>,
-    #[serde(default)]
-    config: Value,
-    warning: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
 struct Rule {
     #[serde(rename = "ID")]
     id: String,
@@ -243,114 +157,10 @@ struct TestedRule {
     why_not: Option<String>,
 }
 
-const KUBERNETES: &str = "kubernetes";
-/// The longest setting in a table.
-const SETTING_BYTES_SHOWN: usize = 200;
-const METHODS: &str = "/v1/acl/auth-methods";
 const RULES: &str = "/v1/acl/binding-rules";
-
-fn method_route(name: &str) -> String {
-    format!("/v1/acl/auth-method/{}", segment(name))
-}
 
 fn rule_route(id: &str) -> String {
     format!("/v1/acl/binding-rule/{}", segment(id))
-}
-
-fn settings(path: &Path) -> Result<Value, CliError> {
-    let text = files::text(path)?;
-    let settings = serde_json::from_str::<serde_json::Map<_, _>>(&text).map_err(|error| {
-        let what = format!("the settings in {} are no JSON object: {error}", path.display());
-        CliError::usage(what, "write them as Consul has them, such as {\"JWKSURL\": \"https://...\"}")
-    })?;
-    // Public keys are in a list, the certificates of CAs are texts. No setting is a private key.
-    let texts = settings.values().flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
-    texts.filter_map(Value::as_str).try_for_each(|text| files::check_public(path, text))?;
-    Ok(Value::Object(settings))
-}
-
-/// The public keys in files: each block in PEM by itself, and nothing of what stands between them, where tools write a private key in numbers.
-fn public_keys(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
-    let mut keys = Vec::new();
-    for file in files {
-        let text = files::public_text(file)?;
-        let former = keys.len();
-        keys.extend(blocks(&text).map(|block| format!("{block}\n")));
-        if keys.len() == former {
-            keys.push(text);
-        }
-    }
-    Ok(keys)
-}
-
-impl MethodCommand {
-    pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        match self {
-            Self::Create { name, kind, config, cluster, keys, description, max_token_ttl } => {
-                let mut config = config.as_deref().map_or_else(|| Ok(json!({})), settings)?;
-                cluster.add_to(&mut config)?;
-                if !keys.is_empty() {
-                    config["JWTValidationPubKeys"] = json!(public_keys(keys)?);
-                }
-                let mut body = json!({ "Name": name, "Type": kind, "Description": description, "Config": config });
-                if let Some(ttl) = max_token_ttl {
-                    body["MaxTokenTTL"] = json!(ttl);
-                }
-                print_method(&client.write("/v1/acl/auth-method", &body).await?, client, output)?;
-                if kind == KUBERNETES && output.format() == Format::Table { offer_rule(name, output) } else { Ok(()) }
-            }
-            Self::Read { name } => print_method(&client.read(&method_route(name), &[]).await?, client, output),
-            Self::List => {
-                let answer = client.read(METHODS, &[]).await?;
-                if output.format() == Format::Json {
-                    return output.json(&answer);
-                }
-                let methods: Vec<Method> = client.typed(METHODS, &answer)?;
-                let rows = methods.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
-                output.table(["Name", "Type", "MaxTokenTTL", "Description"], rows)
-            }
-            Self::Delete { name } => {
-                let route = method_route(name);
-                // The route deletes what is not there too.
-                client.read(&route, &[]).await?;
-                client.delete(&route).await?;
-                deleted("auth method", name, output)
-            }
-        }
-    }
-}
-
-fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    if output.format() == Format::Json {
-        return output.json(answer);
-    }
-    let method: Method = client.typed("/v1/acl/auth-method", answer)?;
-    let settings = method.config.as_object().into_iter().flatten();
-    // Tokens, since people share their screens; certificates and keys, since nobody reads them.
-    let shown = |name: &str, value: &Value| match value.to_string() {
-        text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
-            format!("{} characters, which `--format json` prints", text.len())
-        }
-        text => text,
-    };
-    let settings: Vec<String> = settings.map(|(name, value)| format!("{name}: {}", shown(name, value))).collect();
-    output.facts([
-        ("Name", Some(method.name)),
-        ("Type", Some(method.kind)),
-        ("Description", Some(method.description).filter(|text| !text.is_empty())),
-        ("MaxTokenTTL", method.max_token_ttl),
-        ("Config", Some(settings.join("\n"))),
-        ("Warning", method.warning),
-    ])
-}
-
-/// Until there is a rule, nobody gets anything.
-fn offer_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
-    output.line("")?;
-    output.line("Nobody gets anything by it before there is a rule. This one lets each service account of the namespace `default` be the service of its name:")?;
-    output.line(&format!(
-        "  carrack acl binding-rule create --method {method} --selector 'serviceaccount.namespace == default' --bind-type service --bind-name '${{serviceaccount.name}}'"
-    ))
 }
 
 impl RuleArgs {
@@ -469,7 +279,7 @@ async fn test(asked: &TestArgs, client: &Client, output: &mut Output<'_>) -> Res
         let fields = fields.as_object().into_iter().flatten();
         lines.extend(fields.map(|(name, value)| format!("{kind}.{name} = {value}")));
     }
-    output.facts([("Proven", Some(lines.join("\n"))), ("Note", tested.note)])?;
+    output.facts([Fact::list("Proven", lines), Fact::new("Note", tested.note)])?;
     output.line("")?;
     let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.gives), or_dash(rule.why_not)]);
     output.table(["Rule", "Gives", "Why not"], rows)

@@ -161,6 +161,14 @@ impl Client {
         self.write_by(Method::POST, path, body).await
     }
 
+    /// Like [`Self::post`], and also returns the server's note for the user, if there is one.
+    pub async fn post_with_note(&self, path: &str, body: &Value) -> Result<(Value, Option<String>), CliError> {
+        let body = Some(body.to_string().into_bytes());
+        let (headers, response) = self.ask(Method::POST, path, &[], body, REQUEST_TIMEOUT).await?;
+        let note = headers.get("x-carrack-note").map(|note| String::from_utf8_lossy(note.as_bytes()).into_owned());
+        Ok((self.understood(&format!("POST {path}"), &response)?, note))
+    }
+
     async fn write_by(&self, method: Method, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
         let request = format!("{method} {path}");
         let body = serde_json::to_vec(body).map_err(|source| self.not_understood(&request, source))?;

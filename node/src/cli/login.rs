@@ -38,7 +38,10 @@ impl LoginArgs {
         let sink = self.token_sink_file.as_deref().map(Sink::check).transpose()?;
         let mut body = self.shown.body()?;
         body["Meta"] = self.meta.iter().map(|(name, text)| (name.clone(), json!(text))).collect::<Value>();
-        let answer = client.post("/v1/acl/login", &body).await?;
+        let (answer, note) = client.post_with_note("/v1/acl/login", &body).await?;
+        if let Some(note) = note {
+            output.note(&note);
+        }
         let Some(sink) = sink else { return print_new_token(&answer, client, output) };
         let secret = answer["SecretID"].as_str().unwrap_or_default();
         if let Err(error) = sink.write(secret) {

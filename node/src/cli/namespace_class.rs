@@ -131,7 +131,9 @@ impl NamespaceClass {
     const fn of_acl(command: &AclCommand) -> Self {
         match command {
             AclCommand::Bootstrap { .. }
-            | AclCommand::AuthMethod(MethodCommand::Create { .. } | MethodCommand::Delete { .. }) => DatacenterWide,
+            | AclCommand::AuthMethod(
+                MethodCommand::Create { .. } | MethodCommand::Update { .. } | MethodCommand::Delete { .. },
+            ) => DatacenterWide,
             AclCommand::AuthMethod(MethodCommand::Read { .. } | MethodCommand::List)
             | AclCommand::BindingRule(RuleCommand::Test(_)) => Shared,
             AclCommand::Token(

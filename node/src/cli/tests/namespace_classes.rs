@@ -39,6 +39,7 @@ const DATACENTER_WIDE: &[&str] = &[
     "acl bootstrap",
     "acl auth-method create: --name ci",
     "acl auth-method delete: ci",
+    "acl auth-method update: ci",
 ];
 const SHARED: &[&str] = &[
     "agent list",

@@ -1,0 +1,399 @@
+//! `carrack acl auth-method`: creates, updates, shows and deletes auth methods.
+//!
+//! The HTTP API replaces a method as a whole, as Consul's does. To keep settings, these commands read the method first.
+
+use std::path::{Path, PathBuf};
+
+use carrack_host::keys::public::blocks;
+use clap::{Args, Subcommand};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::cli::{
+    acl::deleted,
+    api::segment,
+    client::Client,
+    error::CliError,
+    files,
+    output::{Fact, Format, Output, or_dash},
+    token::duration_text,
+};
+
+const KUBERNETES: &str = "kubernetes";
+/// The longest setting in a table.
+const SETTING_BYTES_SHOWN: usize = 200;
+const METHODS: &str = "/v1/acl/auth-methods";
+/// The two sources of the reviewer token, which exclude each other.
+const REVIEWER_TOKEN_KEYS: [&str; 2] = ["ServiceAccountJWT", "ServiceAccountJWTFile"];
+
+/// Auth methods.
+#[derive(Clone, Debug, Subcommand)]
+pub enum MethodCommand {
+    /// Create an auth method, or replace the one of this name except for its namespace rules
+    Create {
+        /// Its name: workloads log in with it
+        #[arg(long)]
+        name: String,
+        /// `kubernetes` has a cluster review service account tokens; `jwt` verifies tokens that any platform has signed
+        #[arg(long = "type", default_value = "jwt")]
+        kind: String,
+        /// Its settings
+        #[command(flatten)]
+        settings: MethodArgs,
+    },
+    /// Change an auth method, and keep every setting that is not given
+    Update {
+        /// Its name
+        #[arg(value_name = "NAME", required_unless_present = "name_flag")]
+        name: Option<String>,
+        /// Its name, as in `create`
+        #[arg(long = "name", value_name = "NAME", conflicts_with = "name")]
+        name_flag: Option<String>,
+        /// The settings to change
+        #[command(flatten)]
+        settings: MethodArgs,
+    },
+    /// Show an auth method
+    Read {
+        /// Its name
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// List the auth methods
+    List,
+    /// Delete an auth method and the tokens of its logins
+    Delete {
+        /// Its name
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+}
+
+/// The settings of an auth method.
+#[derive(Clone, Debug, Args)]
+pub struct MethodArgs {
+    /// File with its settings in JSON, such as JWKSURL and ClaimMappings; `update` merges them by key, and null removes a key
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Address and credentials of a Kubernetes API server
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// File with public keys of the platform: PEM, or a key set (JWKS); may be given several times
+    #[arg(long, value_name = "FILE")]
+    keys: Vec<PathBuf>,
+    /// A note for people
+    #[arg(long)]
+    description: Option<String>,
+    /// How long a login lasts; default, or with 0s: as long as its workload renews its leaf
+    #[arg(long, value_name = "DURATION", value_parser = duration_text)]
+    max_token_ttl: Option<String>,
+    /// Put logins that match SELECTOR in NAMESPACE, such as 'billing=serviceaccount.namespace == billing'; may be given several times, and
+    /// the first match wins. Replaces all existing namespace rules
+    #[arg(long, value_name = "NAMESPACE[=SELECTOR]", value_parser = NamespaceRule::from_flag)]
+    namespace_rule: Vec<NamespaceRule>,
+    /// Remove all namespace rules
+    #[arg(long, conflicts_with = "namespace_rule")]
+    no_namespace_rules: bool,
+}
+
+impl MethodArgs {
+    /// The fields of the HTTP API that the flags set. `Config` is always present.
+    fn to_fields(&self) -> Result<Value, CliError> {
+        let mut config = self.config.as_deref().map_or_else(|| Ok(json!({})), settings)?;
+        self.cluster.add_to(&mut config)?;
+        if !self.keys.is_empty() {
+            config["JWTValidationPubKeys"] = json!(public_keys(&self.keys)?);
+        }
+        let mut fields = json!({ "Config": config });
+        for (name, text) in [("Description", &self.description), ("MaxTokenTTL", &self.max_token_ttl)] {
+            if let Some(text) = text {
+                fields[name] = json!(text);
+            }
+        }
+        if self.no_namespace_rules || !self.namespace_rule.is_empty() {
+            fields["NamespaceRules"] = json!(self.namespace_rule);
+        }
+        Ok(fields)
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NamespaceRule {
+    selector: String,
+    bind_namespace: String,
+}
+
+impl NamespaceRule {
+    fn from_flag(text: &str) -> Result<Self, &'static str> {
+        let (namespace, selector) = text.split_once('=').unwrap_or((text, ""));
+        // A bare selector also contains `=`.
+        if namespace.trim().is_empty() || selector.starts_with('=') || namespace.trim().contains([' ', '!']) {
+            return Err(
+                "expected NAMESPACE or NAMESPACE=SELECTOR, for example 'billing=serviceaccount.namespace == billing'",
+            );
+        }
+        Ok(Self { selector: selector.into(), bind_namespace: namespace.trim().into() })
+    }
+
+    fn describe(&self) -> String {
+        let logins = if self.selector.is_empty() { "all logins" } else { &self.selector };
+        format!("{} for {logins}", self.bind_namespace)
+    }
+}
+
+/// How a cluster of Kubernetes is asked. Servers that run in its pods know all of it by themselves.
+#[derive(Clone, Debug, Args)]
+struct ClusterArgs {
+    /// The API server: a host, host:port or URL
+    #[arg(long, value_name = "ADDRESS")]
+    kubernetes_host: Option<String>,
+    /// File with the CA of the API server
+    #[arg(long, value_name = "FILE")]
+    kubernetes_ca_cert: Option<PathBuf>,
+    /// File with the token of a service account that may create tokenreviews and get serviceaccounts
+    #[arg(long, value_name = "FILE")]
+    kubernetes_service_account_jwt: Option<PathBuf>,
+}
+
+impl ClusterArgs {
+    fn add_to(&self, config: &mut Value) -> Result<(), CliError> {
+        if let Some(host) = &self.kubernetes_host {
+            config["Host"] = json!(host);
+        }
+        if let Some(file) = &self.kubernetes_ca_cert {
+            config["CACert"] = json!(files::public_text(file)?.trim());
+        }
+        if let Some(file) = &self.kubernetes_service_account_jwt {
+            config["ServiceAccountJWT"] = json!(files::text(file)?.trim());
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Method {
+    name: String,
+    #[serde(rename = "Type")]
+    kind: String,
+    #[serde(default)]
+    description: String,
+    #[serde(rename = "MaxTokenTTL")]
+    max_token_ttl: Option<String>,
+    #[serde(default)]
+    namespace_rules: Vec<NamespaceRule>,
+    #[serde(default)]
+    config: Value,
+    warning: Option<String>,
+}
+
+fn method_route(name: &str) -> String {
+    format!("/v1/acl/auth-method/{}", segment(name))
+}
+
+fn settings(path: &Path) -> Result<Value, CliError> {
+    let text = files::text(path)?;
+    let settings = serde_json::from_str::<serde_json::Map<_, _>>(&text).map_err(|error| {
+        let what = format!("the settings in {} are no JSON object: {error}", path.display());
+        CliError::usage(what, "write them as Consul has them, such as {\"JWKSURL\": \"https://...\"}")
+    })?;
+    // Public keys are in a list, the certificates of CAs are texts. No setting is a private key.
+    let texts = settings.values().flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
+    texts.filter_map(Value::as_str).try_for_each(|text| files::check_public(path, text))?;
+    Ok(Value::Object(settings))
+}
+
+/// The public keys in files: each block in PEM by itself, and nothing of what stands between them, where tools write a private key in numbers.
+fn public_keys(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
+    let mut keys = Vec::new();
+    for file in files {
+        let text = files::public_text(file)?;
+        let former = keys.len();
+        keys.extend(blocks(&text).map(|block| format!("{block}\n")));
+        if keys.len() == former {
+            keys.push(text);
+        }
+    }
+    Ok(keys)
+}
+
+impl MethodCommand {
+    pub(in crate::cli) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        match self {
+            Self::Create { name, kind, settings } => create(name, kind, settings, client, output).await,
+            Self::Update { name, name_flag, settings } => {
+                // The parser requires exactly one of the two.
+                let name = name.as_deref().or(name_flag.as_deref()).unwrap_or_default();
+                update(name, settings, client, output).await
+            }
+            Self::Read { name } => print_method(&client.read(&method_route(name), &[]).await?, client, output),
+            Self::List => {
+                let answer = client.read(METHODS, &[]).await?;
+                if output.format() == Format::Json {
+                    return output.json(&answer);
+                }
+                let methods: Vec<Method> = client.typed(METHODS, &answer)?;
+                let rows = methods.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
+                output.table(["Name", "Type", "MaxTokenTTL", "Description"], rows)
+            }
+            Self::Delete { name } => {
+                let route = method_route(name);
+                // The route deletes what is not there too.
+                client.read(&route, &[]).await?;
+                client.delete(&route).await?;
+                deleted("auth method", name, output)
+            }
+        }
+    }
+}
+
+async fn create(
+    name: &str,
+    kind: &str,
+    settings: &MethodArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let mut body = settings.to_fields()?;
+    (body["Name"], body["Type"]) = (json!(name), json!(kind));
+    let former = match client.read(&method_route(name), &[]).await {
+        Ok(former) => former,
+        // If the name or the token is the problem, the write fails too and its error is the relevant one.
+        Err(CliError::Refused { status: 400 | 403 | 404, .. }) => Value::Null,
+        Err(error) => return Err(error),
+    };
+    let kept_rules = former.get("NamespaceRules").filter(|_| body.get("NamespaceRules").is_none());
+    if let Some(rules) = kept_rules {
+        body["NamespaceRules"] = rules.clone();
+        output.note("keeping the namespace rules of the existing auth method; --no-namespace-rules removes them");
+    }
+    let written = client.write("/v1/acl/auth-method", &body).await?;
+    let dropped = dropped_settings(&former, &body);
+    if !dropped.is_empty() {
+        output.note(&format!(
+            "warning: replacing the auth method dropped these settings: {}; `carrack acl auth-method update` keeps the settings that are \
+             not given",
+            dropped.join(", ")
+        ));
+    }
+    print_method(&written, client, output)?;
+    if kind == KUBERNETES && former.is_null() && output.format() == Format::Table {
+        offer_rule(name, output)
+    } else {
+        Ok(())
+    }
+}
+
+async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let mut changes = settings.to_fields()?;
+    if changes == json!({ "Config": {} }) {
+        return Err(CliError::usage("there is nothing to change", "pass at least one setting; `--help` lists them"));
+    }
+    let route = method_route(name);
+    let mut method = client.read(&route, &[]).await?;
+    changes["Config"] = merge_config(&method["Config"], &changes["Config"]);
+    for (field, value) in entries(&changes) {
+        method[field] = value.clone();
+    }
+    print_method(&client.write(&route, &method).await?, client, output)
+}
+
+fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+/// Compares keys as the server does, which ignores case and underscores.
+fn is_same_key(one: &str, other: &str) -> bool {
+    one.replace('_', "").eq_ignore_ascii_case(&other.replace('_', ""))
+}
+
+fn has_key(object: &Value, key: &str) -> bool {
+    entries(object).any(|(other, _)| is_same_key(key, other))
+}
+
+/// Whether a value differs from the zero values that Go clients send for absent settings.
+fn is_set(value: &Value) -> bool {
+    ![Value::Null, json!(""), json!(false), json!(0), json!([]), json!({})].contains(value)
+}
+
+/// Replaces the keys of `former` that `changes` has. A null removes its key, and a new reviewer token replaces the other source.
+fn merge_config(former: &Value, changes: &Value) -> Value {
+    let is_token_key = |key: &str| REVIEWER_TOKEN_KEYS.iter().any(|name| is_same_key(key, name));
+    let sets_token = entries(changes).any(|(key, value)| is_token_key(key) && is_set(value));
+    let is_replaced = |key: &str| has_key(changes, key) || (sets_token && is_token_key(key));
+    let kept = entries(former).filter(|(key, _)| !is_replaced(key));
+    let merged = kept.chain(entries(changes).filter(|(_, value)| !value.is_null()));
+    Value::Object(merged.map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>())
+}
+
+/// Names the settings of `former` that `replacement` does not mention.
+fn dropped_settings<'a>(former: &'a Value, replacement: &Value) -> Vec<&'a str> {
+    let fields = ["DisplayName", "Description", "MaxTokenTTL"].into_iter();
+    let fields = fields.filter(|field| is_set(&former[*field]) && !has_key(replacement, field));
+    let config =
+        entries(&former["Config"]).filter(|(key, value)| is_set(value) && !has_key(&replacement["Config"], key));
+    fields.chain(config.map(|(key, _)| key.as_str())).collect()
+}
+
+fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    if output.format() == Format::Json {
+        return output.json(answer);
+    }
+    let method: Method = client.typed("/v1/acl/auth-method", answer)?;
+    let settings = method.config.as_object().into_iter().flatten();
+    // Tokens, since people share their screens; certificates and keys, since nobody reads them.
+    let shown = |name: &str, value: &Value| match value.to_string() {
+        text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
+            format!("{} characters, which `--format json` prints", text.len())
+        }
+        text => text,
+    };
+    let settings: Vec<String> = settings.map(|(name, value)| format!("{name}: {}", shown(name, value))).collect();
+    let rules: Vec<String> = method.namespace_rules.iter().map(NamespaceRule::describe).collect();
+    output.facts([
+        Fact::new("Name", Some(method.name)),
+        Fact::new("Type", Some(method.kind)),
+        Fact::new("Description", Some(method.description).filter(|text| !text.is_empty())),
+        Fact::new("MaxTokenTTL", method.max_token_ttl),
+        Fact::list("NamespaceRules", rules),
+        Fact::list("Config", settings),
+        Fact::list(
+            "Warning",
+            method.warning.iter().flat_map(|text| text.lines()).map(str::to_owned).collect::<Vec<_>>(),
+        ),
+    ])
+}
+
+/// Until there is a rule, nobody gets anything.
+fn offer_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
+    output.line("")?;
+    output.line("Nobody gets anything by it before there is a rule. This one lets each service account of the namespace `default` be the service of its name:")?;
+    output.line(&format!(
+        "  carrack acl binding-rule create --method {method} --selector 'serviceaccount.namespace == default' --bind-type service --bind-name '${{serviceaccount.name}}'"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_merges_the_config_by_key() {
+        let former = json!({ "Host": "a", "bound_audiences": ["x"], "Timeout": "2s", "ServiceAccountJWT": "<hidden>" });
+        let merged = merge_config(&former, &json!({ "BoundAudiences": ["y"], "timeout": null }));
+        assert_eq!(merged, json!({ "Host": "a", "BoundAudiences": ["y"], "ServiceAccountJWT": "<hidden>" }));
+        let merged = merge_config(&merged, &json!({ "ServiceAccountJWTFile": "/token" }));
+        assert_eq!(merged, json!({ "Host": "a", "BoundAudiences": ["y"], "ServiceAccountJWTFile": "/token" }));
+    }
+
+    #[test]
+    fn a_namespace_rule_needs_a_namespace() {
+        let parse = |text| NamespaceRule::from_flag(text).map(|rule| rule.describe());
+        assert_eq!(parse("a=value.x == b").unwrap(), "a for value.x == b");
+        assert_eq!(parse("${value.team}").unwrap(), "${value.team} for all logins");
+        for text in ["", "=value.x == b", "value.x == b", "value.x != b", "b in list.x"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+}
