@@ -9,7 +9,7 @@ use carrack_authority::{
     login::AuthMethod,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
-use carrack_host::log;
+use carrack_host::{jwt::token::UnverifiedToken, log};
 use carrack_outside::platform::{
     kubernetes::{
         KUBERNETES, TOKEN_BYTES_MAX, Trouble,
@@ -19,7 +19,6 @@ use carrack_outside::platform::{
     },
     remote::Remote,
 };
-use jsonwebtoken::decode_header;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -204,7 +203,7 @@ impl TokenDraft {
         if text == HIDDEN {
             return Ok(Self::Former);
         }
-        let is_token = |text: &str| text.len() <= TOKEN_BYTES_MAX && decode_header(text).is_ok();
+        let is_token = |text: &str| text.len() <= TOKEN_BYTES_MAX && UnverifiedToken::parse(text).is_ok();
         if is_token(text) {
             return Ok(Self::New(Zeroizing::new(text.to_owned())));
         }

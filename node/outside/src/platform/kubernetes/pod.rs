@@ -6,8 +6,7 @@ use std::{
 };
 
 use carrack_authority::x509::pem::PEM_BYTES_MAX;
-use carrack_host::{log, written_text::read_text};
-use jsonwebtoken::decode_header;
+use carrack_host::{jwt::token::UnverifiedToken, log, written_text::read_text};
 use zeroize::Zeroizing;
 
 use super::{TOKEN_BYTES_MAX, Trouble, settings::base_url};
@@ -75,7 +74,7 @@ pub(super) async fn read_token(path: &Path) -> Result<Zeroizing<String>, Trouble
     };
     let text = read_text(path, TOKEN_BYTES_MAX).await.map_err(|error| failed(&error.to_string()))?;
     let token = Zeroizing::new(text.trim().to_owned());
-    if decode_header(token.as_str()).is_err() {
+    if UnverifiedToken::parse(&token).is_err() {
         return Err(failed("it holds no JWT"));
     }
     Ok(token)
