@@ -193,18 +193,22 @@ fn list(key: &Key, value: &toml::Value) -> Option<String> {
 fn read_table(path: &Path) -> Result<toml::Table, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.into(), source };
     let text = written_text::read_text_blocking(path, FILE_BYTES_MAX).map_err(unreadable)?;
-    text.parse().map_err(|error: toml::de::Error| {
-        let span = error.span().unwrap_or_default();
-        let before = text.get(..span.start).unwrap_or_default();
-        let is_web_space = text.get(span.start..).is_some_and(|rest| rest.starts_with(NO_BREAK_SPACE));
+    let syntax_error = |offset: usize, reason: String| {
+        let before = text.get(..offset).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+        ConfigError::Syntax { path: path.into(), line, column, reason }
+    };
+    crate::toml_nesting::check(&text).map_err(|error| syntax_error(error.offset, error.to_string()))?;
+    text.parse().map_err(|error: toml::de::Error| {
+        let span = error.span().unwrap_or_default();
+        let is_web_space = text.get(span.start..).is_some_and(|rest| rest.starts_with(NO_BREAK_SPACE));
         let reason = match is_web_space {
             true => {
                 "a no-break space stands there, as in text that was copied from a web page: write a plain one".into()
             }
             false => error.message().to_owned(),
         };
-        ConfigError::Syntax { path: path.into(), line, column, reason }
+        syntax_error(span.start, reason)
     })
 }

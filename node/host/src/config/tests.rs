@@ -332,3 +332,11 @@ fn servers_are_named_with_or_without_a_port_by_a_list_or_by_one_text_and_shown_a
         assert_eq!(keys(&problems(with_flags(&[("server_address", wrong)]))), ["server_address"], "{wrong}");
     }
 }
+
+#[test]
+fn a_deeply_nested_file_is_a_syntax_error() {
+    let (file, key) = (tempfile::NamedTempFile::new().unwrap(), "a.".repeat(77) + "a");
+    std::fs::write(&file, format!("{key} = {}1{}", format!("{{ {key} = ").repeat(78), " }".repeat(78))).unwrap();
+    let result = load(&layers(Some(file.path().into()), &[], &[]), Purpose::Start);
+    assert!(matches!(result, Err(ConfigError::Syntax { line: 1, .. })), "{result:?}");
+}
