@@ -188,6 +188,11 @@ impl State {
                 *new = Deletion { at: before.at, unconfirmed: still, free_at: before.free_at };
             }
         }
+        // A default that was deleted earlier would fail the checks of links, and block the deletion of the namespace for good.
+        if wanted.deletion.is_some() && self.supports(NAMESPACE_CLEANUP) {
+            wanted.roles.retain(|id| self.acl.role(*id).is_some());
+            role.policies.retain(|id| self.acl.policy(*id).is_some());
+        }
         if let Some(deletion) = &mut wanted.deletion
             && deletion.unconfirmed.is_empty()
             && deletion.free_at.is_none()

@@ -284,6 +284,21 @@ fn every_datacenter_drops_its_binding_rules_and_traffic_of_a_deleted_namespace()
 }
 
 #[test]
+fn namespaces_whose_default_policy_is_gone_can_be_deleted_and_are_freed_in_one_round() {
+    let (mut state, _) = with_teams();
+    let policy = policy_of(21, "default", "readers", "");
+    assert_eq!(propose(&mut state, START, Command::PutPolicy { expected: Revision(0), policy }), Outcome::Done);
+    assert_eq!(put(&mut state, &Role { policies: vec![policy_id(21)], ..namespace(11, "team-a") }), Outcome::Done);
+    assert_eq!(propose(&mut state, START, Command::DeletePolicy { policy: policy_id(21) }), Outcome::Done);
+    for name in ["team-a", "team-b"] {
+        let role = deleted(&state, name);
+        assert_eq!(put(&mut state, &role), Outcome::Done);
+    }
+    let (commands, _) = carrack_authority::plan::namespaces::plan(&state, role_free_at(&state));
+    assert_eq!(commands.iter().map(|(name, _)| *name).collect::<Vec<_>>(), ["team-a", "team-b"]);
+}
+
+#[test]
 fn at_feature_level_2_a_deletion_keeps_binding_rules_and_traffic() {
     let mut state = issuing();
     raise_to(&mut state, FeatureLevel(2));

@@ -10,7 +10,7 @@ use carrack_host::log;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// The shortest pause.
 const LOOK_SOON: Duration = Duration::from_secs(1);
@@ -36,22 +36,20 @@ impl Task for NamespacesTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let now = observed.state.now();
-            let (command, look_again) = plan(&observed.state, now);
-            let Some(command) = command else {
+            let (commands, look_again) = plan(&observed.state, now);
+            if commands.is_empty() {
                 let pause = look_again.map_or(LOOK_AGAIN, |at| at.since(now).clamp(LOOK_SOON, LOOK_AGAIN));
                 return Ok(Step::Idle(pause));
-            };
-            let freed = match &command {
-                Command::DeleteRole { role } => {
-                    observed.state.acl().role(*role).map(|role| role.namespace().to_owned())
-                }
-                _ => None,
-            };
-            propose(&self.replica, command).await?;
-            if let Some(namespace) = freed {
-                log::info!(%namespace, "no unexpired leaf of the deleted namespace is left: its name is free");
             }
-            Ok(Step::Acted)
+            let mut failures = ItemFailures::default();
+            for (namespace, command) in commands {
+                let frees_name = matches!(command, Command::DeleteRole { .. });
+                let result = propose(&self.replica, command).await;
+                if failures.check(format_args!("namespace {namespace}"), result).is_some() && frees_name {
+                    log::info!(%namespace, "no unexpired leaf of the deleted namespace is left: its name is free");
+                }
+            }
+            failures.into_result(Step::Acted)
         }
         .boxed()
     }
