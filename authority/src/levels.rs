@@ -75,6 +75,10 @@ pub const FORGOTTEN_ACTIVATIONS: FeatureLevel = SECOND;
 const THIRD: FeatureLevel = FeatureLevel(3);
 /// Deleting a namespace also deletes the binding rules that name it and its observed traffic.
 pub const NAMESPACE_CLEANUP: FeatureLevel = THIRD;
+/// The entry that raised the feature level is recorded.
+pub const UPGRADE_REVISIONS: FeatureLevel = THIRD;
+/// Every server decodes the escapes in selectors, so a selector written from here on was meant that way.
+pub const SELECTOR_ESCAPES: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build reads, writes and decides.
@@ -94,6 +98,7 @@ const LATER: Later = &[
     ("RotationCause", "NotYetValid", CLOCKS),
     ("Scope", "In", NAMESPACES),
     ("SpiffePath", "Account", PROXIES),
+    ("WatchKey", "FeatureLevel", UPGRADE_REVISIONS),
     ("WatchKey", "FederatedBundles", TRUST),
     ("WatchKey", "Flows", FLOWS),
     ("WatchKey", "JwtKeys", TRUST),

@@ -105,6 +105,8 @@ pub enum WatchKey {
     FederatedBundles,
     /// Who talks to whom. Nobody waits for it.
     Flows,
+    /// The entry that raised the datacenter to this feature level; none if it began there. Recorded from level 3.
+    FeatureLevel(FeatureLevel),
 }
 
 impl WatchKey {

@@ -16,4 +16,5 @@ mod nesting;
 mod own;
 mod rights;
 mod security;
+mod selectors;
 mod topics;

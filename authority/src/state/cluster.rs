@@ -14,7 +14,7 @@ use crate::{
     federation::{Cursor, Datacenter, Progress, Table},
     id::{FeatureLevel, Revision},
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
-    levels::CLOCKS,
+    levels::{CLOCKS, UPGRADE_REVISIONS},
     member::{FIRST_NODE_MAX, RECIPIENT_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, Root, RootPhase},
@@ -96,6 +96,10 @@ impl State {
             return Err(Rejection::TooOld { who, supports: member.supports, level });
         }
         self.change_cluster(change, |cluster| cluster.feature_level = level);
+        for reached in ((found.0 + 1).max(UPGRADE_REVISIONS.0)..=level.min(FeatureLevel::SUPPORTED).0).map(FeatureLevel)
+        {
+            change.touch(WatchKey::FeatureLevel(reached));
+        }
         // What the primary left out, because this datacenter would have misread it, comes when its tables are read anew.
         let anew =
             |(table, progress): (&Table, &Progress)| (*table, Progress { cursor: Cursor::default(), ..*progress });

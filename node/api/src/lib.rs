@@ -2,7 +2,7 @@
 
 #![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
 
-mod expression;
+pub mod expression;
 pub mod grpc;
 pub mod http;
 pub mod proxies;

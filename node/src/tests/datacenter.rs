@@ -10,6 +10,7 @@ use axum::{
 };
 use carrack_api::http::{Edge, Listener, router};
 use carrack_assembly::{Server, Start};
+use carrack_authority::{id::FeatureLevel, plan::upgrade::upgrade};
 use carrack_host::config::{self, Layers, Purpose};
 use carrack_roles::server::ServerPorts;
 use serde_json::{Value, json};
@@ -54,7 +55,12 @@ pub(super) struct Asking<'a> {
 impl Datacenter {
     /// Starts the server, waits until it issues, and makes the first management token.
     pub(super) async fn begin() -> Self {
-        let mut datacenter = Self::begin_without_tokens().await;
+        Self::begin_at(FeatureLevel::SUPPORTED).await
+    }
+
+    /// The same with a server that supports no feature level above this one.
+    pub(super) async fn begin_at(level: FeatureLevel) -> Self {
+        let mut datacenter = Self::start(tempfile::tempdir().unwrap(), Start::Bootstrap, level).await;
         let made = datacenter.put("/v1/acl/bootstrap").ok().await;
         datacenter.management = made["SecretID"].as_str().unwrap().to_owned();
         datacenter
@@ -62,7 +68,22 @@ impl Datacenter {
 
     /// The same before anybody made a token.
     pub(super) async fn begin_without_tokens() -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        Self::start(tempfile::tempdir().unwrap(), Start::Bootstrap, FeatureLevel::SUPPORTED).await
+    }
+
+    /// Restarts the server with support for the newest feature level, and raises the datacenter to it.
+    pub(super) async fn upgrade(self) -> Self {
+        let Self { server, edge, management, directory } = self;
+        drop(edge);
+        server.stop().await;
+        let datacenter = Self { management, ..Self::start(directory, Start::Again, FeatureLevel::SUPPORTED).await };
+        let is_announced = |datacenter: &Self| upgrade(&datacenter.server.context().replica.state().state).can_finish();
+        datacenter.until(is_announced).await;
+        datacenter.put("/v1/carrack/upgrade/finish").managed().ok().await;
+        datacenter
+    }
+
+    async fn start(directory: TempDir, start: Start, supports: FeatureLevel) -> Self {
         let flags = BTreeMap::from([
             ("data_dir", directory.path().join("a").display().to_string()),
             ("node_name", "a".to_owned()),
@@ -81,8 +102,8 @@ impl Datacenter {
         }
         // A runtime that ends takes a server's tasks one by one; that must not end the process of the other tests.
         let fatal = std::sync::Arc::new(|reason: &str| tracing::error!("the server cannot go on: {reason}"));
-        let ports = ServerPorts { fatal, ..ServerPorts::of_machine().unwrap() };
-        let server = Server::start(config, Start::Bootstrap, ports).await.unwrap();
+        let ports = ServerPorts { fatal, supports, ..ServerPorts::of_machine().unwrap() };
+        let server = Server::start(config, start, ports).await.unwrap();
         let edge = Edge::new(server.context().clone());
         let datacenter = Self { server, edge, management: String::new(), directory };
         datacenter.until(|datacenter| datacenter.server.context().desk.issuer().is_some()).await;

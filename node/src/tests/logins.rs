@@ -332,3 +332,18 @@ async fn a_rule_that_can_lock_out_the_programs_of_another_namespace_says_so() {
         assert!(warning.contains(word), "{cart}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn discovery_without_bound_audiences_is_reported_when_written_and_in_status() {
+    let datacenter = Datacenter::begin().await;
+    for (audiences, is_reported) in [(json!([]), true), (json!("carrack"), false)] {
+        // Keys are fetched only for a login.
+        let config = json!({ "OIDCDiscoveryURL": "https://issuer.invalid", "BoundAudiences": audiences });
+        let method = json!({ "Name": "oidc", "Type": "jwt", "Config": config });
+        let written = datacenter.put("/v1/acl/auth-method").managed().json(&method).ok().await;
+        let status = datacenter.get("/v1/carrack/status").managed().ok().await;
+        for text in [&written["Warning"], &status["Problems"]] {
+            assert_eq!(text.to_string().contains("no BoundAudiences"), is_reported, "{text}");
+        }
+    }
+}

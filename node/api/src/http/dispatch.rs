@@ -178,7 +178,6 @@ async fn enter(
     let mut parameters = read_parameters(edge, request.uri(), request.headers())?;
     let here = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
     let mut variable = Variable::read(route.right, text.as_deref(), &here)?;
-    parameters.check_filter(route.rows)?;
     if matches!(variable, Variable::Service(_) | Variable::Destination(_)) {
         parameters.single_namespace()?;
     }
@@ -191,6 +190,7 @@ async fn enter(
         None => {
             let (namespace, named) = admit_caller(edge, route, &parameters, text.as_deref()).await?;
             refuse_namespace(route, &parameters)?;
+            parameters.compile_filter(route.rows)?;
             (parameters.namespace, variable) = (Some(namespace), named);
             if parameters.secret.is_some() && route.right != Right::Public {
                 request.extensions().get::<Place>().into_iter().for_each(Place::keep);

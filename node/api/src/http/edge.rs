@@ -13,7 +13,12 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{access::Moment, login::keys::PlatformKeys, places::Forwarding, shared_lists::SharedLists};
+use super::{
+    access::Moment,
+    login::{keys::PlatformKeys, selectors::SelectorCache},
+    places::Forwarding,
+    shared_lists::SharedLists,
+};
 
 /// The most requests without a token that wait for a change at once: anybody can send them.
 const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;
@@ -52,6 +57,7 @@ pub struct Edge {
     pub(super) token_lists: SharedLists,
     pub(super) forwarding: Forwarding,
     pub(super) platform_keys: PlatformKeys,
+    pub(super) selectors: SelectorCache,
 }
 
 impl Edge {
@@ -65,6 +71,7 @@ impl Edge {
             look_ups,
             anonymous_waiting: Semaphore::new(ANONYMOUS_WAITING_MAX),
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
+            selectors: SelectorCache::default(),
             token_lists: SharedLists::default(),
             forwarding: Forwarding::default(),
             platform_keys: PlatformKeys::default(),

@@ -4,13 +4,14 @@ pub(super) mod agent;
 mod asked;
 pub(super) mod binding;
 pub mod callers;
-mod jwt;
+pub(super) mod jwt;
 pub(super) mod keys;
 mod kubernetes;
 pub(super) mod methods;
 pub(super) mod namespace_references;
 mod platform;
 pub(super) mod rules;
+pub(super) mod selectors;
 pub(super) mod trial;
 pub(super) mod vault;
 
@@ -36,7 +37,7 @@ use uuid::Uuid;
 use self::{
     binding::Granted,
     platform::{Platform, Proof},
-    trial::{nothing_given, tried},
+    trial::{Tried, nothing_given, tried},
 };
 use super::{
     acl_draft::with_namespace,
@@ -171,8 +172,12 @@ async fn make_token(
     role: Option<&str>,
 ) -> Result<LoggedIn, HttpError> {
     let name = &method.name;
-    let tried = tried(call, view, method, &proof.fields).into_iter();
-    let mut granted = tried.filter_map(|tried| tried.granted).collect::<Vec<_>>();
+    let tried = tried(call, view, method, &proof.fields);
+    if let Some(why) = tried.iter().find_map(Tried::namespace_error) {
+        let text = format!("the auth method `{name}` cannot determine the namespace of this login: {why}");
+        return Err(HttpError::PermissionDenied(text));
+    }
+    let mut granted = tried.into_iter().filter_map(|tried| tried.granted).collect::<Vec<_>>();
     if let Some(role) = role.filter(|_| !granted.is_empty()) {
         granted = vault::of_role(granted, role, view.state())?;
     }

@@ -38,6 +38,7 @@ mod forward;
 pub(crate) mod forwarded;
 mod health;
 pub mod host;
+mod integration_problems;
 mod intention_draft;
 mod intention_shapes;
 mod intention_writes;
@@ -79,7 +80,7 @@ use std::sync::Arc;
 
 pub use self::{
     edge::{Edge, Listener},
-    login::callers,
+    login::{callers, jwt::parsing as jwt_parsing},
 };
 
 /// The routes of one listener.

@@ -125,7 +125,7 @@ pub struct Parameters {
     pub is_of_every_namespace: bool,
     /// The datacenter that shall answer, if it is another one.
     pub other_datacenter: Option<String>,
-    /// Which rows of a list are wanted.
+    /// Which rows of a list are wanted. Set by [`Self::compile_filter`].
     filter: Option<Arc<Expression>>,
     others: Vec<(String, String)>,
 }
@@ -147,10 +147,6 @@ impl Parameters {
         read.other_datacenter = read.text("dc").filter(|dc| *dc != datacenter).map(str::to_owned);
         read.refuse_unoffered()?;
         read.read_namespace(headers)?;
-        let filter = read.text("filter").map(|text| Expression::parse(text).map(Arc::new));
-        read.filter = filter.transpose().map_err(|error| {
-            HttpError::BadRequest(format!("Failed to create boolean expression evaluator: {error}"))
-        })?;
         read.index = match read.text("index") {
             Some(text) => text.parse().map_err(|_| bad("Invalid index"))?,
             None => 0,
@@ -233,20 +229,24 @@ impl Parameters {
         Ok(())
     }
 
-    /// Refuses a filter where there are no rows to choose from, and one that asks for a field that they never have.
-    pub fn check_filter(&self, fields: &[&str]) -> Result<(), HttpError> {
-        let Some(filter) = &self.filter else { return Ok(()) };
+    /// Compiles `?filter=` for rows with these fields. This is expensive, so call it only after authorization, unless `fields` is empty: then
+    /// any filter is refused without being parsed.
+    pub fn compile_filter(&mut self, fields: &[&str]) -> Result<(), HttpError> {
+        let Some(text) = self.text("filter") else { return Ok(()) };
         let bad = |text: &str| HttpError::BadRequest(format!("Invalid query parameter: \"filter\": {text}"));
         if fields.is_empty() {
             return Err(bad("this answer is not filtered; leave it out"));
         }
-        match filter.selectors().into_iter().find(|names| !fields.iter().any(|field| is_of(names, field))) {
-            Some(unknown) => {
-                let unknown = Given::new(&unknown.join(".")).to_string();
-                Err(bad(&format!("Selector \"{unknown}\" is not valid; the rows have {}", fields.join(", "))))
-            }
-            None => Ok(()),
+        let filter = Expression::parse(text).map_err(|error| {
+            HttpError::BadRequest(format!("Failed to create boolean expression evaluator: {error}"))
+        })?;
+        let is_known = |names: &[String]| fields.iter().any(|field| is_of(names, field));
+        if let Some((unknown, _)) = filter.tests().into_iter().find(|(names, _)| !is_known(names)) {
+            let unknown = Given::new(&unknown.join(".")).to_string();
+            return Err(bad(&format!("Selector \"{unknown}\" is not valid; the rows have {}", fields.join(", "))));
         }
+        self.filter = Some(Arc::new(filter));
+        Ok(())
     }
 
     /// Whether the request asks for some rows alone.

@@ -27,8 +27,8 @@ use super::{
     cluster,
     error::HttpError,
     federation::{self, SecondaryEntry},
-    health,
-    login::namespace_references,
+    health, integration_problems,
+    login::{jwt, namespace_references},
     members::{self, MemberEntry},
     standing::Standing,
     transfers::{self, TransferEntry},
@@ -183,6 +183,8 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     }
     problems.extend(privileged_anonymous_token(state));
     problems.extend(namespace_references::problems(state));
+    problems.extend(jwt::warnings::problems(state));
+    problems.extend(call.edge.selectors.problems(state));
     problems.extend(refused(call, state));
     problems.extend(context.replica.differing());
     problems.extend(context.replica.weakness().map(str::to_owned));
@@ -200,6 +202,7 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     problems.extend(state.members().filter_map(|member| lagging(state, member, call.now())));
     problems.extend(twins(call, state));
     problems.extend(overdue_agents(call));
+    problems.extend(integration_problems::list(call, state));
     problems.extend(troubles.iter().map(|(task, text)| format!("{task}: {text}")));
     problems
 }

@@ -167,7 +167,8 @@ fn address_of(agent: &Agent, context: &Context) -> Option<IpAddr> {
 
 /// What is told an agent that was removed.
 const NOT_AN_AGENT: &str = "this key is no agent's: it was removed, or its host has joined anew; \
-     make another token with `carrack token agent`, and start the agent with `--join` and an empty data directory";
+     make another token with `carrack token agent`, and start the agent with `--join` and an empty data directory. \
+     An agent that uses `--login` only needs a restart";
 
 impl agents_server::Agents for Agents {
     type FollowStream = Answers<FollowResponse>;

@@ -183,8 +183,8 @@ async fn enter(
         return Err(HttpError::MethodNotAllowed { method, allowed });
     }
     let variable = variable(request).await?;
-    let parameters = Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())?;
-    parameters.check_filter(&[])?;
+    let mut parameters = Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())?;
+    parameters.compile_filter(&[])?;
     if parameters.secret.is_none() {
         refuse_foreign_name(request.uri(), request.headers(), edge.identity.node.as_str(), &edge.http_names)?;
     }

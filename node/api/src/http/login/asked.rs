@@ -1,7 +1,7 @@
 //! What selectors and names may ask of a login: refused when they are written, if no login could answer.
 
 use super::{binding::variables, platform::Platform, quoted};
-use crate::expression::Expression;
+use crate::expression::{Expression, Test};
 
 impl Platform {
     fn lacks(&self, variable: &str) -> String {
@@ -20,8 +20,12 @@ impl Platform {
             return Ok(());
         }
         let selector = Expression::parse(selector).map_err(|error| format!("Selector is invalid: {error}"))?;
-        let asked = selector.selectors().into_iter().map(|names| names.join("."));
-        match asked.into_iter().find(|variable| !self.knows(variable)) {
+        // `"name" in value` tests whether a JWT has a mapped claim.
+        let is_presence_test = |names: &[String], test: &Test| {
+            matches!((self, test), (Self::Jwt(_), Test::Contains(_))) && names == ["value"]
+        };
+        let tests = selector.tests().into_iter().filter(|(names, test)| !is_presence_test(names, test));
+        match tests.map(|(names, _)| names.join(".")).find(|variable| !self.knows(variable)) {
             Some(unknown) => Err(format!("Selector is invalid: {}", self.lacks(&unknown))),
             None => Ok(()),
         }

@@ -13,8 +13,7 @@ use carrack_authority::{
 };
 use serde_json::Value;
 
-use super::super::acl_shapes::GLOBAL_MANAGEMENT;
-use crate::expression::Expression;
+use super::{super::acl_shapes::GLOBAL_MANAGEMENT, selectors::SelectorCache};
 
 /// What a login gets by one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,14 +64,12 @@ pub(in crate::http) fn grant(
     rule: &BindingRule,
     fields: &Value,
     state: &State,
+    selectors: &SelectorCache,
     [datacenter, namespace]: [&Name; 2],
 ) -> Result<Option<Granted>, String> {
-    if !rule.selector.is_empty() {
-        // One that is no expression chooses nobody.
-        let selector = Expression::parse(&rule.selector).map_err(|error| format!("Selector is invalid: {error}"))?;
-        if !selector.holds(fields) && !planted::is(Bug::SelectorFailsOpen) {
-            return Ok(None);
-        }
+    let is_match = selectors.matches(&rule.selector, fields, state);
+    if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? && !planted::is(Bug::SelectorFailsOpen) {
+        return Ok(None);
     }
     let name = interpolated(&rule.name, fields).map_err(|why| format!("its BindName gives no name: {why}"))?;
     let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());

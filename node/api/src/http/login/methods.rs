@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use super::{
     callers::UNIX,
-    jwt::JwtMethod,
+    jwt::{self, JwtMethod},
     kubernetes::{self, SettingsDraft},
     platform::Platform,
     quoted,
@@ -188,7 +188,7 @@ async fn write(call: &Call, draft: MethodDraft) -> Result<Response, HttpError> {
     let MethodDraft { mut method, kubernetes } = draft;
     let warning = match kubernetes {
         Some(settings) => settings.settle(call, view.state(), &mut method).await?,
-        None => None,
+        None => jwt::warnings::on_write(&method),
     };
     check_namespace_rules(&method)?;
     let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();

@@ -1,11 +1,10 @@
 //! What an auth method takes for a proof, by its type: Kubernetes' word, or a signature.
 
-use carrack_authority::{given::Given, login::AuthMethod, spiffe::Name};
-use carrack_host::log;
+use carrack_authority::{State, given::Given, login::AuthMethod, spiffe::Name};
+use carrack_host::{jwt::token::UnverifiedToken, log};
 use carrack_outside::platform::kubernetes::{
     ANNOTATION, KUBERNETES, Proven, Trouble, account::Account, settings::Settings,
 };
-use jsonwebtoken::decode_header;
 use serde_json::{Value, json};
 
 use super::{
@@ -16,10 +15,11 @@ use super::{
     binding::interpolated,
     callers::{CALLER, UNIX},
     jwt::JwtMethod,
+    keys::VerifyError,
     kubernetes,
     methods::read_config,
+    selectors::SelectorCache,
 };
-use crate::expression::Expression;
 
 /// What selectors and bind names can ask of a service account, and of the pod that shows its token.
 const ACCOUNT: [&str; 6] =
@@ -62,10 +62,17 @@ impl Platform {
     }
 
     /// The namespace in which what rules name lies, where they name none: the first rule about namespaces that chooses the login says it.
-    pub(super) fn namespace(&self, method: &AuthMethod, fields: &Value) -> Result<Name, String> {
-        for rule in &method.namespace_rules {
-            let chooses = |selector: &str| Expression::parse(selector).is_ok_and(|selector| selector.holds(fields));
-            if rule.selector.is_empty() || chooses(&rule.selector) {
+    pub(super) fn namespace(
+        &self,
+        method: &AuthMethod,
+        fields: &Value,
+        state: &State,
+        selectors: &SelectorCache,
+    ) -> Result<Name, String> {
+        for (index, rule) in method.namespace_rules.iter().enumerate() {
+            // Skipping a rule that cannot be evaluated would put the login in another namespace.
+            let is_match = selectors.matches(&rule.selector, fields, state);
+            if is_match.map_err(|error| format!("the selector of namespace rule {} is invalid: {error}", index + 1))? {
                 let name = interpolated(&rule.namespace, fields);
                 let name = name.map_err(|why| format!("its BindNamespace gives no name: {why}"))?;
                 return Name::parse_namespace(&name).map_err(|error| format!("its BindNamespace: {error}"));
@@ -96,12 +103,19 @@ impl Platform {
                 method.name
             )));
         }
-        let header = decode_header(shown).map_err(|_| HttpError::BadRequest("the BearerToken is no JWT".into()))?;
+        let token = UnverifiedToken::parse(shown)
+            .map_err(|error| HttpError::BadRequest(format!("the BearerToken is no JWT: {error}")))?;
         match self {
             Self::Jwt(settings) => {
-                let keys = call.edge.platform_keys.of(&settings.keys, header.kid.as_deref()).await;
-                let keys = keys.map_err(HttpError::Unavailable)?;
-                let fields = settings.verify(shown, &keys, call.now()).map_err(|why| refused(&method.name, &why))?;
+                let refuse = |reason: String| refused(&method.name, &reason);
+                let token = settings.check_header(&token).map_err(refuse)?;
+                let verified = match call.edge.platform_keys.verify(&settings.keys, &token).await {
+                    Ok(verified) => verified,
+                    Err(VerifyError::Refused(reason)) => return Err(refuse(reason)),
+                    Err(VerifyError::Unavailable(reason)) => return Err(HttpError::Unavailable(reason)),
+                };
+                let issuer = verified.discovered_issuer.as_deref();
+                let fields = settings.check_claims(&verified.payload, issuer, call.now()).map_err(refuse)?;
                 Ok(Proof { fields, account: None, note: None })
             }
             Self::Kubernetes(settings) => {

@@ -31,25 +31,34 @@ pub(super) struct Tried {
     why_not: Option<String>,
 }
 
+impl Tried {
+    /// Why no rule was evaluated: the login's namespace could not be determined.
+    pub(super) fn namespace_error(&self) -> Option<&str> {
+        self.why_not.as_deref().filter(|_| self.rule.is_nil())
+    }
+}
+
 pub(super) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Value) -> Vec<Tried> {
     let datacenter = &call.edge.context.identity.datacenter;
-    let namespace = Platform::of(method).map(|platform| platform.namespace(method, fields));
+    let namespace =
+        Platform::of(method).map(|platform| platform.namespace(method, fields, view.state(), &call.edge.selectors));
     let namespace = match namespace {
         Ok(Ok(namespace)) => namespace,
         Ok(Err(why)) => return vec![Tried { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
         Err(error) => return vec![Tried { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }],
     };
     let rules = view.state().logins().rules_of(&method.name);
-    let tried = rules.map(|rule| match grant(rule, fields, view.state(), [datacenter, &namespace]) {
-        Ok(Some(granted)) => Tried { rule: rule.id, granted: Some(granted), why_not: None },
-        Ok(None) => {
-            Tried { rule: rule.id, granted: None, why_not: Some("its selector does not choose this login".into()) }
-        }
-        Err(why) => {
-            log::warn!(rule = %rule.id, why, "a binding rule chooses a login and gives it nothing");
-            Tried { rule: rule.id, granted: None, why_not: Some(why) }
-        }
-    });
+    let tried =
+        rules.map(|rule| match grant(rule, fields, view.state(), &call.edge.selectors, [datacenter, &namespace]) {
+            Ok(Some(granted)) => Tried { rule: rule.id, granted: Some(granted), why_not: None },
+            Ok(None) => {
+                Tried { rule: rule.id, granted: None, why_not: Some("its selector does not choose this login".into()) }
+            }
+            Err(why) => {
+                log::warn!(rule = %rule.id, why, "a binding rule chooses a login and gives it nothing");
+                Tried { rule: rule.id, granted: None, why_not: Some(why) }
+            }
+        });
     tried.collect()
 }
 

@@ -50,10 +50,10 @@ fn conflicts_and_bad_values_are_refused_with_consuls_text() {
     for bad in ["ns=a/b", "ns=a%20b", "partition=team"] {
         assert!(matches!(read(bad), Err(HttpError::BadRequest(_))), "{bad}");
     }
-    let filter = read("filter=Name==a").unwrap();
-    assert!(filter.check_filter(&["Name"]).is_ok());
+    let mut filter = read("filter=Name==a").unwrap();
+    assert!(filter.compile_filter(&["Name"]).is_ok());
     for (fields, why) in [(&["ID"][..], "Selector \"Name\" is not valid; the rows have ID"), (&[], "is not filtered")] {
-        assert!(filter.check_filter(fields).unwrap_err().to_string().contains(why));
+        assert!(filter.compile_filter(fields).unwrap_err().to_string().contains(why));
     }
     let rows = ["Policies", "Policies.Name", "Meta", "Meta.<any>"];
     for (text, is_known) in [
@@ -64,10 +64,15 @@ fn conflicts_and_bad_values_are_refused_with_consuls_text() {
         ("Policies.Name.More==a", false),
         ("Meta.a.b==a", false),
     ] {
-        assert_eq!(read(&format!("filter={text}")).unwrap().check_filter(&rows).is_ok(), is_known, "{text}");
+        assert_eq!(read(&format!("filter={text}")).unwrap().compile_filter(&rows).is_ok(), is_known, "{text}");
     }
     assert!(
-        read("filter=Name=a").unwrap_err().to_string().starts_with("Failed to create boolean expression evaluator")
+        read("filter=Name=a")
+            .unwrap()
+            .compile_filter(&rows)
+            .unwrap_err()
+            .to_string()
+            .starts_with("Failed to create boolean expression evaluator")
     );
     assert!(matches!(read(&"a=1&".repeat(PARAMETERS_MAX + 1)), Err(HttpError::BadRequest(_))));
     assert!(matches!(read(&"a".repeat(QUERY_BYTES_MAX + 1)), Err(HttpError::BadRequest(_))));

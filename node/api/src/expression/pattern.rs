@@ -1,0 +1,90 @@
+//! Compiles the patterns of `matches`, with the meaning that Go gives them and at a bounded cost.
+
+use carrack_authority::given::Given;
+use regex::{Regex, RegexBuilder};
+
+/// The largest compiled size of one pattern.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// The largest compiled size of all patterns in a new expression. Each gets an equal share.
+const EXPRESSION_BYTES_MAX: usize = 2 << 20;
+/// The most character classes in the case-insensitive patterns of a new expression. Case-folding a wide class takes milliseconds, and happens
+/// before the size limit applies.
+const FOLDED_CLASSES_MAX: usize = 32;
+
+/// What the patterns of one expression may still cost.
+pub(super) struct Budget {
+    bytes_per_pattern: usize,
+    folded_classes: usize,
+}
+
+impl Budget {
+    pub(super) fn for_new(patterns: usize) -> Self {
+        let bytes_per_pattern = (EXPRESSION_BYTES_MAX / patterns.max(1)).min(PATTERN_BYTES_MAX);
+        Self { bytes_per_pattern, folded_classes: FOLDED_CLASSES_MAX }
+    }
+
+    /// The limits of feature level 2, under which a stored selector may have been accepted.
+    pub(super) const fn for_stored() -> Self {
+        Self { bytes_per_pattern: PATTERN_BYTES_MAX, folded_classes: usize::MAX }
+    }
+
+    /// Compiles a pattern in Go's syntax.
+    pub(super) fn compile(&mut self, pattern: &str) -> Result<Regex, String> {
+        let translated = from_go(pattern);
+        if may_ignore_case(&translated) {
+            let classes = ["[", r"\p", r"\P"].iter().map(|start| translated.matches(start).count()).sum();
+            self.folded_classes = self.folded_classes.checked_sub(classes).ok_or_else(|| {
+                format!("case-insensitive patterns may have at most {FOLDED_CLASSES_MAX} character classes in total")
+            })?;
+        }
+        self.compile_untranslated(&translated).map_err(|error| {
+            let pattern = Given::new(pattern);
+            match error {
+                regex::Error::CompiledTooBig(limit) => format!(
+                    "the pattern `{pattern}` needs more than {limit} bytes when compiled; use fewer patterns or smaller repetition counts"
+                ),
+                _ => format!("`{pattern}` is not a valid regular expression"),
+            }
+        })
+    }
+
+    /// Compiles a pattern in the syntax of the `regex` crate.
+    pub(super) fn compile_untranslated(&self, pattern: &str) -> Result<Regex, regex::Error> {
+        RegexBuilder::new(pattern).size_limit(self.bytes_per_pattern).dfa_size_limit(self.bytes_per_pattern).build()
+    }
+}
+
+/// Whether some group may set the flag `i`. Errs towards yes.
+fn may_ignore_case(pattern: &str) -> bool {
+    let flags = pattern.split("(?").skip(1).filter_map(|group| group.split([':', ')', '<']).next());
+    flags.into_iter().any(|flags| flags.contains('i'))
+}
+
+/// Rewrites what differs between Go and the `regex` crate. In Go, `\d`, `\s`, `\w` and `\b` are ASCII only, and `\Q...\E` quotes text.
+fn from_go(pattern: &str) -> String {
+    let (mut result, mut rest) = (String::with_capacity(pattern.len()), pattern);
+    while let Some((before, after)) = rest.split_once('\\') {
+        result.push_str(before);
+        let mut characters = after.chars();
+        let escaped = characters.next();
+        rest = characters.as_str();
+        // A bracketed class is also valid inside another one.
+        match escaped {
+            Some('d') => result.push_str("[0-9]"),
+            Some('D') => result.push_str("[^0-9]"),
+            Some('s') => result.push_str(r"[\t\n\f\r\x20]"),
+            Some('S') => result.push_str(r"[^\t\n\f\r\x20]"),
+            Some('w') => result.push_str("[0-9A-Za-z_]"),
+            Some('W') => result.push_str("[^0-9A-Za-z_]"),
+            Some('b') => result.push_str(r"(?-u:\b)"),
+            Some('B') => result.push_str(r"(?-u:\B)"),
+            Some('Q') => {
+                let (literal, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
+                result.push_str(&regex::escape(literal));
+                rest = after;
+            }
+            other => result.extend(std::iter::once('\\').chain(other)),
+        }
+    }
+    result + rest
+}

@@ -1,0 +1,124 @@
+//! Stored selectors: compiled once rather than for each login, and reported if an upgrade changed their meaning.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use carrack_authority::{State, WatchKey, id::Revision, levels::SELECTOR_ESCAPES, login::AuthMethod};
+use serde_json::Value;
+
+use crate::expression::{BadExpression, Expression};
+
+/// How many replaced or deleted selectors the cache may hold beyond the number of stored ones.
+const UNUSED_MAX: usize = 64;
+/// The most selectors that `status` names.
+const REPORTED_MAX: usize = 50;
+
+type Compiled = Result<Arc<Expression>, BadExpression>;
+
+/// Compiled selectors by their text. The state bounds how many there are.
+#[derive(Default)]
+pub(in crate::http) struct SelectorCache(Mutex<Entries>);
+
+#[derive(Default)]
+struct Entries {
+    compiled: BTreeMap<String, Compiled>,
+    /// The size at which unused entries are dropped next.
+    prune_at: usize,
+}
+
+impl SelectorCache {
+    /// Whether a stored selector matches a login's fields. An empty selector matches every login.
+    pub(super) fn matches(&self, selector: &str, fields: &Value, state: &State) -> Result<bool, BadExpression> {
+        Ok(selector.is_empty() || self.get(selector, state)?.holds(fields))
+    }
+
+    fn get(&self, selector: &str, state: &State) -> Compiled {
+        // The lock is held while compiling, so concurrent logins do not each compile the same selector.
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(compiled) = entries.compiled.get(selector) {
+            return compiled.clone();
+        }
+        if entries.compiled.len() >= entries.prune_at {
+            let used: BTreeSet<&str> = stored(state).map(|stored| stored.text).collect();
+            entries.compiled.retain(|text, _| used.contains(text.as_str()));
+            entries.prune_at = used.len() + UNUSED_MAX;
+        }
+        let compiled = Expression::parse_stored(selector).map(Arc::new);
+        entries.compiled.insert(selector.to_owned(), compiled.clone());
+        compiled
+    }
+
+    /// Names each selector that feature level 2 may have stored and read differently, and each that cannot be parsed.
+    pub(in crate::http) fn problems(&self, state: &State) -> Vec<String> {
+        let upgraded_at = state.modified(&WatchKey::FeatureLevel(SELECTOR_ESCAPES));
+        let may_be_old = |written_at: Revision| !state.supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
+        let mut problems = stored(state).filter_map(|stored| match self.get(stored.text, state) {
+            Ok(expression) if expression.has_changed_meaning() && may_be_old(stored.written_at) => Some(format!(
+                "{} has a selector whose meaning changed with the upgrade: backslashes in double quotes used to be dropped, and are now \
+                 escapes. Check it, and rewrite its strings in backticks to clear this problem",
+                stored.owner()
+            )),
+            Ok(_) => None,
+            Err(error) => Some(format!("{} has an invalid selector ({error}): rewrite it", stored.owner())),
+        });
+        let mut reported: Vec<String> = problems.by_ref().take(REPORTED_MAX).collect();
+        let more = problems.count();
+        reported.extend((more > 0).then(|| format!("{more} more selectors have changed meaning or are invalid")));
+        reported
+    }
+}
+
+struct StoredSelector<'a> {
+    text: &'a str,
+    written_at: Revision,
+    owner: Owner<'a>,
+}
+
+enum Owner<'a> {
+    BindingRule(uuid::Uuid),
+    NamespaceRule(&'a AuthMethod, usize),
+}
+
+impl StoredSelector<'_> {
+    fn owner(&self) -> String {
+        match self.owner {
+            Owner::BindingRule(id) => format!("the binding rule {id}"),
+            Owner::NamespaceRule(method, index) => {
+                format!("namespace rule {} of the auth method `{}`", index + 1, method.name)
+            }
+        }
+    }
+}
+
+/// Every non-empty selector in the state.
+fn stored(state: &State) -> impl Iterator<Item = StoredSelector<'_>> {
+    let binding = state.logins().rules().map(|rule| StoredSelector {
+        text: &rule.selector,
+        written_at: rule.modified,
+        owner: Owner::BindingRule(rule.id),
+    });
+    let namespace = state.logins().methods().flat_map(|method| {
+        method.namespace_rules.iter().enumerate().map(|(index, rule)| StoredSelector {
+            text: &rule.selector,
+            written_at: method.modified,
+            owner: Owner::NamespaceRule(method, index),
+        })
+    });
+    binding.chain(namespace).filter(|stored| !stored.text.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_selector_is_compiled_once_and_unused_ones_are_dropped() {
+        let (cache, state) = (SelectorCache::default(), State::default());
+        let get = |number: usize| cache.get(&format!("a matches `^{number}$`"), &state).unwrap();
+        assert!(Arc::ptr_eq(&get(0), &get(0)));
+        (0..3 * UNUSED_MAX).for_each(|number| drop(get(number)));
+        assert!(cache.0.lock().unwrap().compiled.len() <= UNUSED_MAX);
+    }
+}
