@@ -276,7 +276,6 @@ impl Parts {
             builtin,
             kubernetes: Arc::new(kubernetes),
             linkerd: self.config.listen.linkerd.map(|_| Arc::new(Linkerd::new(self.config.linkerd.clone()))),
-            istio_auth_method: self.config.istio_auth_method.clone(),
             metrics: metrics.clone(),
             desk: Arc::new(desk),
             svids: self.svids(opened, channels),

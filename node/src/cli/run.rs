@@ -23,6 +23,7 @@ use super::{
     agent::{AgentArgs, AgentLogin},
     dev::{self, DevOptions, Progress},
     error::CliError,
+    output::visible,
     server::{DevArgs, ServerArgs},
     signals::{Ends, HangUps, Reloaded},
 };
@@ -97,7 +98,12 @@ pub(super) fn agent(
             identity.node,
             identity.datacenter,
             identity.trust_domain,
-            loaded.config.socket.iter().map(|socket| format!("socket {}\n", socket.path.display())).collect::<String>(),
+            loaded
+                .config
+                .socket
+                .iter()
+                .map(|socket| format!("socket {}\n", visible(&socket.path.to_string_lossy())))
+                .collect::<String>(),
         );
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         written.map_err(|source| setup("standard output", source))?;
@@ -215,7 +221,7 @@ impl Spinner {
 
 impl Progress for Spinner {
     fn begin(&mut self, step: &str) {
-        self.0.set_message(step.to_owned());
+        self.0.set_message(visible(step));
     }
 
     fn end(&mut self, result: &str) {
@@ -247,5 +253,5 @@ impl Progress for Lines {
 
 /// Progress is no result: it goes to standard error, and nothing is lost if that is closed.
 fn write_line(text: &str) {
-    drop(writeln!(std::io::stderr(), "{text}"));
+    drop(writeln!(std::io::stderr(), "{}", visible(text)));
 }

@@ -197,11 +197,11 @@ keys! {
     "jwt.key_type", "jwt-key-type", "ec-p256|ec-p384|rsa-2048|rsa-3072|rsa-4096", "ec-p256":
         "Kind of key by which this server signs JWT-SVIDs";
     "istio.auth_method", "istio-auth-method", "NAME", "":
-        "Auth method of the type kubernetes that knows Istio's proxies; default: the only one";
+        "Auth method of the type kubernetes that knows Istio's proxies; default: the oldest";
     "linkerd.namespace", "linkerd-namespace", "NAME", "linkerd":
         "Namespace of Linkerd's control plane in Kubernetes: a part of its proxies' names";
     "linkerd.auth_method", "linkerd-auth-method", "NAME", "":
-        "Auth method of the type kubernetes that knows Linkerd's proxies; default: the only one";
+        "Auth method of the type kubernetes that knows Linkerd's proxies; default: the oldest";
     "advertise.address", "advertise-address", "HOST", "":
         "Address under which other machines reach this one; default: listen.address";
     "advertise.raft", "advertise-raft", "HOST:PORT", "":

@@ -76,8 +76,6 @@ pub struct Context {
     pub providers: Providers,
     /// Where Linkerd's proxies get their certificates here; `None`: they do not.
     pub linkerd: Option<Arc<Linkerd>>,
-    /// The auth method that knows Istio's proxies; `None`: the only one of the type `kubernetes`.
-    pub istio_auth_method: Option<Name>,
     /// What is counted.
     pub metrics: Arc<Metrics>,
     /// Where leaves are issued.
