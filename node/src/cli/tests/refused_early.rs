@@ -45,7 +45,8 @@ fn each_key_of_a_file_is_sent_and_nothing_of_what_stands_between() {
     let path = place.path().join("keys.pem");
     std::fs::write(&path, format!("privateExponent: 00:01\n{PUBLIC}{PUBLIC}")).expect("it is written");
     server.output(&["acl", "auth-method", "create", "--name", "ci", "--keys", &path.display().to_string()]);
-    assert_eq!(server.seen()[0].2["Config"]["JWTValidationPubKeys"], json!([PUBLIC, PUBLIC]));
+    // The command first reads the method that it may replace.
+    assert_eq!(server.seen()[1].2["Config"]["JWTValidationPubKeys"], json!([PUBLIC, PUBLIC]));
 }
 
 #[test]
