@@ -230,7 +230,12 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
     let class = NamespaceClass::of(&cli.command);
     class.check(&cli.connection, environment, output)?;
     let connect = || {
-        let client = Client::new(cli.connection.resolve(environment)?)?;
+        let mut environment = environment.clone();
+        // A login needs no token, and this variable often names the file that the login is about to create.
+        if matches!(cli.command, Command::Login(_)) {
+            environment.remove("CONSUL_HTTP_TOKEN_FILE");
+        }
+        let client = Client::new(cli.connection.resolve(&environment)?)?;
         Ok(if class == NamespaceClass::Scoped { client } else { client.unscoped() })
     };
     match &cli.command {

@@ -50,6 +50,21 @@ fn each_key_of_a_file_is_sent_and_nothing_of_what_stands_between() {
 }
 
 #[test]
+fn a_login_does_not_read_the_token_file_that_it_is_about_to_create() {
+    let login = json!({ "SecretID": "new", "AccessorID": "a" }).to_string();
+    let server = Canned::start(vec![("POST /v1/acl/login", 200, login)]);
+    let directory = tempfile::tempdir().expect("a directory");
+    let [bearer, sink] = ["bearer", "sink"].map(|name| directory.path().join(name).display().to_string());
+    std::fs::write(&bearer, "a.b.c").expect("it is written");
+    let arguments = ["carrack", "login", "--method", "ci", "--bearer-token-file", &bearer, "--token-sink-file", &sink];
+    let environment = [("CARRACK_HTTP_ADDR", server.address.clone()), ("CONSUL_HTTP_TOKEN_FILE", sink.clone())];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
+    let code = crate::cli::run(arguments.map(Into::into), &environment, &mut Vec::new(), &mut Vec::new());
+    assert_eq!(code, ExitCode::SUCCESS);
+    assert_eq!(std::fs::read_to_string(&sink).expect("the token is saved").trim(), "new");
+}
+
+#[test]
 fn a_login_whose_token_cannot_be_kept_is_none() {
     let login = json!({ "SecretID": "new", "AccessorID": "a" }).to_string();
     let server = Canned::start(vec![("POST /v1/acl/login", 200, login), ("POST /v1/acl/logout", 200, "true".into())]);
