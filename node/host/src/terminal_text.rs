@@ -84,6 +84,11 @@ pub fn with_continuation_marks(text: &str) -> String {
     multi_line(text.trim_end()).replace('\n', "\n  | ")
 }
 
+/// Like [`with_continuation_marks`], for text that the reader may paste. The indentation is deeper than that of any line of an error report.
+pub fn with_indentation(text: &str) -> String {
+    multi_line(text.trim_end()).replace('\n', "\n      ")
+}
+
 /// Rewrites the unsafe characters of serialized JSON as `\uXXXX`. The JSON value is unchanged.
 pub fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
@@ -127,6 +132,7 @@ mod tests {
         assert_eq!(single_line("a\r\n\tb"), r"a\r\n\tb");
         assert_eq!(multi_line("a\r\n\tb\rc"), "a\n\tb?c");
         assert_eq!(with_continuation_marks("a\nerror: b\n"), "a\n  | error: b");
+        assert_eq!(with_indentation("a\nerror: b\n"), "a\n      error: b");
     }
 
     #[test]

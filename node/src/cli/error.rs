@@ -6,7 +6,7 @@ use carrack_assembly::{AgentStartError, StartError};
 use carrack_host::{
     config::ConfigError,
     keys::secret::KeyError,
-    terminal_text::{multi_line, single_line, with_continuation_marks},
+    terminal_text::{multi_line, single_line, with_indentation},
 };
 use carrack_raft::error_chain::chain_of;
 use carrack_roles::proxy::ProxyError;
@@ -225,8 +225,8 @@ impl CliError {
                 "run this command there, or show a server the secret of its data directory with --secret".into()
             }
             Self::Refused { status: 503, text, .. } if is_of_platform(text) => {
-                "the servers must reach the platform of this auth method: correct that, or `carrack acl auth-method create` with other \
-                 settings; then try again"
+                "the servers must reach the platform of this auth method, with valid credentials: fix that, or change the settings with \
+                 `carrack acl auth-method update`; then try again"
                     .into()
             }
             Self::Refused { request, status: 500..=599, .. } if request.ends_with("/v1/carrack/status") => {
@@ -264,8 +264,8 @@ impl CliError {
         let sanitize = match self {
             // One problem per line, each sanitized already.
             Self::Config(ConfigError::Problems(_)) => multi_line,
-            // A server's response may include a policy or a manifest to apply.
-            Self::Refused { .. } => with_continuation_marks,
+            // A server's response may include a policy or a manifest to apply, so its lines must stay usable.
+            Self::Refused { .. } => with_indentation,
             _ => single_line,
         };
         let mut text = format!("{kind}: {}\n", sanitize(&redact(&self.to_string())));

@@ -21,7 +21,7 @@ pub(super) enum Origin {
 
 pub(super) fn parse(text: &str, origin: Origin) -> Result<Expression, BadExpression> {
     if text.len() > BYTES_MAX {
-        return Err(BadExpression { what: format!("the expression has more than {BYTES_MAX} bytes"), place: 0 });
+        return Err(BadExpression { what: format!("the expression has more than {BYTES_MAX} bytes"), place: 1 });
     }
     let tokens = tokens(text)?;
     let patterns = tokens.iter().filter(|(_, token)| matches!(token, Token::Word(word) if word == "matches")).count();
@@ -83,6 +83,9 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token)>, BadExpression> {
             let is_number = first.is_ascii_digit() || first == '-';
             let length = characters[place..].iter().take_while(|it| is_word(it) || (is_number && **it == '.')).count();
             if length == 0 {
+                if first == '\'' {
+                    return Err(bad("strings need double quotes or backticks, but a single quote is"));
+                }
                 return Err(bad(&format!("`{}` is unexpected", first.escape_debug())));
             }
             place += length;
@@ -163,7 +166,9 @@ impl Parser {
 
     fn one(&mut self, depth: usize) -> Result<Node, BadExpression> {
         if depth > DEPTH_MAX {
-            return Err(self.unexpected(&format!("at most {DEPTH_MAX} parentheses in each other")));
+            let what =
+                format!("at most {DEPTH_MAX} levels of parentheses and `not` are allowed; the limit is exceeded");
+            return Err(BadExpression { what, place: self.place() });
         }
         if self.takes_word("not") {
             return Ok(Node::Not(Box::new(self.one(depth + 1)?)));

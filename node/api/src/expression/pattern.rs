@@ -41,9 +41,14 @@ impl Budget {
             let pattern = Given::new(pattern);
             match error {
                 regex::Error::CompiledTooBig(limit) => format!(
-                    "the pattern `{pattern}` needs more than {limit} bytes when compiled; use fewer patterns or smaller repetition counts"
+                    "use fewer patterns or smaller repetition counts: more than {limit} bytes are needed to compile `{pattern}`"
                 ),
-                _ => format!("`{pattern}` is not a valid regular expression"),
+                error => {
+                    // The last line has the reason; the others repeat the pattern.
+                    let text = error.to_string();
+                    let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
+                    format!("`{pattern}` is not a valid regular expression ({reason})")
+                }
             }
         })
     }

@@ -80,7 +80,7 @@ fn what_is_no_expression_is_refused_with_its_place() {
         ("Name == web web", "expected `and`, `or` or the end, found `web` at character 13"),
         ("Name == \"web", "a string begins and does not end at character 9"),
         ("(Name == web", "expected `)`, found the end at character 13"),
-        ("Name matches \"(\"", "`(` is not a valid regular expression at character 14"),
+        ("Name matches \"(\"", "`(` is not a valid regular expression (unclosed group) at character 14"),
         ("Name is", "expected `empty`, found the end at character 8"),
     ] {
         assert_eq!(Expression::parse(text).unwrap_err().to_string(), error, "{text}");

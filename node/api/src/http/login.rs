@@ -177,11 +177,11 @@ async fn make_token(
         let text = format!("the auth method `{name}` cannot determine the namespace of this login: {why}");
         return Err(HttpError::PermissionDenied(text));
     }
-    let mut granted = tried.into_iter().filter_map(|tried| tried.granted).collect::<Vec<_>>();
+    let mut granted = tried.iter().filter_map(|tried| tried.granted.clone()).collect::<Vec<_>>();
     if let Some(role) = role.filter(|_| !granted.is_empty()) {
         granted = vault::of_role(granted, role, view.state())?;
     }
-    let Some(first) = granted.first() else { return Err(nothing_given(method, &proof)) };
+    let Some(first) = granted.first() else { return Err(nothing_given(method, &proof, &tried)) };
     let namespace = parse_namespace(first.namespace())?;
     if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
         return Err(HttpError::PermissionDenied(format!(

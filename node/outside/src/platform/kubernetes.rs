@@ -282,7 +282,7 @@ impl Reviewer {
         match status {
             status if status.is_success() => Ok(()),
             StatusCode::UNAUTHORIZED => {
-                Err(Trouble::Reviewer("Kubernetes does not accept it: it has ended, or is of another cluster".into()))
+                Err(Trouble::Reviewer("Kubernetes does not accept it: it has expired, its service account was deleted, or it belongs to another cluster".into()))
             }
             StatusCode::FORBIDDEN => Err(Trouble::Reviewer(format!(
                 "{} may not {right} in Kubernetes: write the auth method again, and the answer has what to apply",

@@ -272,7 +272,7 @@ async fn create(
     let dropped = dropped_settings(&former, &body);
     if !dropped.is_empty() {
         output.note(&format!(
-            "warning: replacing the auth method dropped these settings: {}; `carrack acl auth-method update` keeps the settings that are \
+            "replacing the auth method dropped these settings: {}; `carrack acl auth-method update` keeps the settings that are \
              not given",
             dropped.join(", ")
         ));
@@ -368,7 +368,7 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
 /// Until there is a rule, nobody gets anything.
 fn offer_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line("")?;
-    output.line("Nobody gets anything by it before there is a rule. This one lets each service account of the namespace `default` be the service of its name:")?;
+    output.line("Logins need a binding rule. This one maps each service account in the namespace `default` to the service with the same name:")?;
     output.line(&format!(
         "  carrack acl binding-rule create --method {method} --selector 'serviceaccount.namespace == default' --bind-type service --bind-name '${{serviceaccount.name}}'"
     ))

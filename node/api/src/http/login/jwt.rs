@@ -62,7 +62,8 @@ impl JwtMethod {
         if let Some(issuer) = self.issuer.as_deref().or(discovered_issuer)
             && claims.all.get("iss").and_then(Value::as_str) != Some(issuer)
         {
-            return Err(format!("its issuer is not {issuer} (claim `iss`)"));
+            let state = if claims.all.contains_key("iss") { "must match exactly" } else { "is missing" };
+            return Err(format!("its issuer is not {issuer} (the claim `iss` {state})"));
         }
         self.check_audiences(&claims.audiences)?;
         self.mappings.apply(&Value::Object(claims.all))
@@ -85,7 +86,8 @@ impl JwtMethod {
         if audiences.iter().any(|audience| self.audiences.contains(audience)) {
             return Ok(());
         }
-        Err(format!("it is for none of the audiences {} (claim `aud`)", self.audiences.join(", ")))
+        let state = if audiences.is_empty() { "is missing" } else { "names others" };
+        Err(format!("it is for none of the audiences {} (the claim `aud` {state})", self.audiences.join(", ")))
     }
 
     /// At least one time claim is required. The leeways supply a missing start or end of the validity period.
@@ -97,10 +99,14 @@ impl JwtMethod {
         let valid_from =
             claims.not_before.or(claims.issued_at).unwrap_or_else(|| expires_at.minus(self.not_before_leeway));
         if now > expires_at.plus(self.clock_skew) {
-            return Err(format!("it has expired at {expires_at}, and the current time is {now}"));
+            let source =
+                if claims.expires_at.is_none() { " (it has no `exp`, so ExpirationLeeway applies)" } else { "" };
+            return Err(format!("it has expired at {expires_at}{source}, and the current time is {now}"));
         }
         if now.plus(self.clock_skew) < valid_from {
-            return Err(format!("it is not valid before {valid_from}, and the current time is {now}"));
+            let is_derived = claims.not_before.or(claims.issued_at).is_none();
+            let source = if is_derived { " (it has no `nbf` or `iat`, so NotBeforeLeeway applies)" } else { "" };
+            return Err(format!("it is not valid before {valid_from}{source}, and the current time is {now}"));
         }
         Ok(())
     }

@@ -135,7 +135,7 @@ impl Proof {
             Some(name) => {
                 let name = Given::new(&name).to_string();
                 let text = format!(
-                    "its annotation {ANNOTATION} = {name} counts for nothing: the auth method has no AllowServiceNameAnnotation"
+                    "the service account's annotation {ANNOTATION} = {name} is ignored: the auth method has no AllowServiceNameAnnotation"
                 );
                 (account.name.clone(), Some(text))
             }

@@ -23,6 +23,7 @@ use super::{
 
 /// The list whose elements are attributes of one name.
 const LIST: &str = "list.";
+const NO_MATCH: &str = "its selector does not choose this login";
 
 /// What one binding rule gives to a login.
 pub(super) struct Tried {
@@ -51,9 +52,7 @@ pub(super) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Valu
     let tried =
         rules.map(|rule| match grant(rule, fields, view.state(), &call.edge.selectors, [datacenter, &namespace]) {
             Ok(Some(granted)) => Tried { rule: rule.id, granted: Some(granted), why_not: None },
-            Ok(None) => {
-                Tried { rule: rule.id, granted: None, why_not: Some("its selector does not choose this login".into()) }
-            }
+            Ok(None) => Tried { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
             Err(why) => {
                 log::warn!(rule = %rule.id, why, "a binding rule chooses a login and gives it nothing");
                 Tried { rule: rule.id, granted: None, why_not: Some(why) }
@@ -63,7 +62,7 @@ pub(super) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Valu
 }
 
 /// The refusal of a login that no rule gives anything: who was proven, and the command that shows why.
-pub(super) fn nothing_given(method: &AuthMethod, proof: &Proof) -> HttpError {
+pub(super) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried]) -> HttpError {
     let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| in_shell(attribute)).collect();
     let who = match &proof.account {
         Some(account) => format!("{account}, which is proven"),
@@ -79,8 +78,10 @@ pub(super) fn nothing_given(method: &AuthMethod, proof: &Proof) -> HttpError {
         let _ = write!(command, " {attribute}");
     }
     let note = proof.note.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
+    let failure = tried.iter().find_map(|tried| tried.why_not.as_deref().filter(|why| *why != NO_MATCH));
+    let failure = failure.map(|why| format!("; one rule failed because {why}")).unwrap_or_default();
     let text = format!(
-        "no binding rule of the auth method `{}` gives anything to {who}: `{command}` shows why{note}",
+        "no binding rule of the auth method `{}` gives anything to {who}: `{command}` shows why{failure}{note}",
         method.name
     );
     HttpError::PermissionDenied(text)

@@ -47,7 +47,9 @@ impl KeyEndpoint {
             }
         };
         let mut keys = KeySet::default();
-        let text = get(&client, &url).await?;
+        let text = get(&client, &url).await;
+        let source = if issuer.is_some() { "the `jwks_uri` of the discovery document: " } else { "" };
+        let text = text.map_err(|error| format!("{source}{error}"))?;
         keys.add_jwks(&text).and_then(|()| keys.require_usable()).map_err(|error| error.to_string())?;
         if let Some(warning) = keys.warning() {
             log::warn!(url = %self, warning, "the key set of an auth method has unusable keys");
