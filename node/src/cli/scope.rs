@@ -1,7 +1,7 @@
 //! Service names on the command line: how a typed name is resolved to a namespace, and how a name is printed so that it can be typed back.
 //!
 //! Servers use the canonical form, in which a bare `web` always means `default/web`. On the command line a bare name belongs to the user's
-//! namespace: the one from `--namespace` or the environment, otherwise the token's. [`ServiceArg`] and [`Spelling`] convert between the two.
+//! namespace: the one from `--namespace` or the environment, otherwise the token's. [`ServiceArg`] and `Spelling` convert between the two.
 
 use std::{fmt, str::FromStr};
 
