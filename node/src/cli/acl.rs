@@ -243,15 +243,20 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
     let within = client.listed_namespace().map(|name| format!(" in the namespace `{name}`")).unwrap_or_default();
     let found = match client.read(&token_route(given), &[]).await {
         // Of a token that leaked people know the secret.
-        Err(CliError::Refused { status: 404, .. }) => {
-            client.with_token(given.to_owned()).unscoped().read(&token_route("self"), &[]).await.map_err(|error| match error {
+        Err(CliError::Refused { status: 404, .. }) => client
+            .with_token(given.to_owned())
+            .unscoped()
+            .read(&token_route("self"), &[])
+            .await
+            .map_err(|error| match error {
                 CliError::Refused { text, .. } if text == "ACL not found" => CliError::Absent {
-                    what: format!("nothing is deleted: what was given is neither the accessor id of a token{within} nor its secret"),
+                    what: format!(
+                        "nothing is deleted: the argument is neither the accessor id of a token{within} nor its secret"
+                    ),
                     next: "`carrack acl token list` shows the accessor ids".into(),
                 },
                 error => error,
-            })?
-        }
+            })?,
         found => found?,
     };
     let AclToken { accessor_id: accessor, namespace, .. } = client.typed("GET /v1/acl/token", &found)?;

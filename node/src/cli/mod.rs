@@ -218,7 +218,7 @@ pub fn run(
     }
 }
 
-/// clap quotes the rejected argument verbatim. If that has a line break, its lines cannot be told apart from clap's own.
+/// clap quotes the rejected argument verbatim. If that has a line break, its lines are indistinguishable from clap's own.
 fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
     let quotes_line_break = error
         .context()

@@ -87,7 +87,7 @@ fn the_page_on_rights_says_what_the_table_says() {
         "# Rights\n\nWhat a token must be allowed to do for each route of a server. `UPDATE_EXPECT=1` and the test of this name write the page.\n\n\
          `operator:write` is the CA itself: whoever has it can let a server join, which can open the root's key.\n\n\
          The last column says how the route treats a [namespace](namespaces.md#which-requests-take-a-namespace).\n\n\
-         | route | right | on what | namespace |\n|---|---|---|---|\n",
+         | route | permission | resource | namespace |\n|---|---|---|---|\n",
     );
     for route in ROUTES {
         let rights: Vec<String> = needed(route).iter().map(|right| format!("`{right}`")).collect();
@@ -97,7 +97,7 @@ fn the_page_on_rights_says_what_the_table_says() {
                 ("any token".into(), "that of a login, which it ends")
             }
             (Right::AnyToken, []) => ("any token".into(), "rows that it may not see are left out"),
-            (Right::AnyToken, _) => (rights.join(" and "), "what the request names"),
+            (Right::AnyToken, _) => (rights.join(" and "), "the resource in the request"),
             (
                 Right::ServiceWrite
                 | Right::IntentionRead
@@ -105,11 +105,11 @@ fn the_page_on_rights_says_what_the_table_says() {
                 | Right::NamespaceRead
                 | Right::NamespaceWrite,
                 _,
-            ) => (rights.join(""), "what the path names"),
+            ) => (rights.join(""), "the resource in the path"),
             (Right::AclReadWithin | Right::AclWriteWithin, _) => {
                 (rights.join(""), "the namespace that the request names, else the token's")
             }
-            (Right::AgentRead, _) => (rights.join(""), "the machine that is asked"),
+            (Right::AgentRead, _) => (rights.join(""), "the node that receives the request"),
             _ => (rights.join(""), ""),
         };
         let namespace = match route.namespace_use {

@@ -11,7 +11,7 @@ const EXPRESSION_BYTES_MAX: usize = 2 << 20;
 /// before the size limit applies.
 const FOLDED_CLASSES_MAX: usize = 32;
 
-/// What the patterns of one expression may still cost.
+/// The remaining compilation budget for the patterns of one expression.
 pub(super) struct Budget {
     bytes_per_pattern: usize,
     folded_classes: usize,

@@ -87,8 +87,8 @@ impl Passage {
         Ok(response(answered))
     }
 
-    /// Asks `datacenter` whether it authorizes this request, without sending the body: the token may be local to that datacenter. Returns its
-    /// response if it does not.
+    /// Sends this request to `datacenter` without its body to check authorization, because the token may be local to that datacenter.
+    /// Returns the response if it is a refusal.
     ///
     /// Every release checks the token before it parses the body. So a body that is not JSON gets 400 exactly when the token is accepted, and
     /// changes nothing.

@@ -28,7 +28,7 @@ const fn route(method: Method, path: &'static str, right: Right, handler: Handle
     let namespace_use = match right {
         ServiceWrite | IntentionRead | IntentionWrite | AclReadWithin | AclWriteWithin => NamespaceUse::Scoped,
         NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
-        // Such a route accepts a namespace only if its row says so.
+        // Such a route accepts a namespace only if its row declares that.
         Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead => NamespaceUse::Refused,
     };
     Route {

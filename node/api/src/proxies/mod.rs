@@ -64,9 +64,9 @@ impl Reviewer {
                 let culprit =
                     if matches!(trouble, Trouble::Reviewer(_)) { "its reviewer token" } else { "the API server" };
                 let text =
-                    format!("the auth method `{name}` cannot ask Kubernetes who has this token: {culprit}: {trouble}");
+                    format!("the auth method `{name}` cannot verify this token with Kubernetes: {culprit}: {trouble}");
                 log::warn!("{text}");
-                // Overload passes by itself, and says nothing about the auth method.
+                // Overload is temporary and does not indicate a broken auth method.
                 if trouble != Trouble::Busy {
                     self.mesh.record_review(&method, Some(text.clone()));
                 }

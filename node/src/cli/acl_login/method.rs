@@ -142,7 +142,7 @@ impl NamespaceRule {
     }
 }
 
-/// How a cluster of Kubernetes is asked. Servers that run in its pods know all of it by themselves.
+/// Connection settings for the Kubernetes API server. A server that runs in one of the cluster's pods needs none of them.
 #[derive(Clone, Debug, Args)]
 struct ClusterArgs {
     /// The API server: a host, host:port or URL
@@ -198,13 +198,13 @@ fn settings(path: &Path) -> Result<Value, CliError> {
         let what = format!("the settings in {} are no JSON object: {error}", path.display());
         CliError::usage(what, "write them as Consul has them, such as {\"JWKSURL\": \"https://...\"}")
     })?;
-    // Public keys are in a list, the certificates of CAs are texts. No setting is a private key.
+    // Public keys are lists and CA certificates are strings. No setting may contain a private key.
     let texts = settings.values().flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
     texts.filter_map(Value::as_str).try_for_each(|text| files::check_public(path, text))?;
     Ok(Value::Object(settings))
 }
 
-/// The public keys in files: each block in PEM by itself, and nothing of what stands between them, where tools write a private key in numbers.
+/// Reads public keys from files, one entry per PEM block. Text between blocks is dropped, because tools can print private key material there.
 fn public_keys(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
     let mut keys = Vec::new();
     for file in files {
@@ -342,7 +342,7 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
     }
     let method: Method = client.typed("/v1/acl/auth-method", answer)?;
     let settings = method.config.as_object().into_iter().flatten();
-    // Tokens, since people share their screens; certificates and keys, since nobody reads them.
+    // The reviewer token is hidden because it is a secret. Certificates and keys are hidden because they are long.
     let shown = |name: &str, value: &Value| match value.to_string() {
         text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
             format!("{} characters, which `--format json` prints", text.len())
@@ -365,7 +365,7 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
     ])
 }
 
-/// Until there is a rule, nobody gets anything.
+/// Suggests a binding rule, because every login fails until the method has one.
 fn offer_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line("")?;
     output.line("Logins need a binding rule. This one maps each service account in the namespace `default` to the service with the same name:")?;

@@ -81,7 +81,7 @@ impl Mesh {
         }
     }
 
-    /// Records whether Kubernetes could be asked about a proxy's token. Refusing the token is not a failure.
+    /// Records whether the TokenReview for a proxy's token completed. Refusing the token is not a failure.
     pub fn record_review(&self, method: &AuthMethod, failure: Option<String>) {
         *self.review_failure.lock().unwrap_or_else(PoisonError::into_inner) =
             failure.map(|text| (method.modified, text));
