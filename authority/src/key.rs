@@ -135,6 +135,12 @@ impl Der {
     }
 }
 
+impl AsRef<[u8]> for Der {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 impl From<Vec<u8>> for Der {
     fn from(bytes: Vec<u8>) -> Self {
         Self(bytes.into())

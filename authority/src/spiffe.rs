@@ -1,5 +1,7 @@
 //! SPIFFE ids (SPIFFE-ID sections 2 and 3) in the forms that this CA issues. A name that would need escaping is refused, never escaped.
 
+mod uri;
+
 use std::{
     fmt,
     str::FromStr,
@@ -9,6 +11,8 @@ use std::{
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::given::Given;
+
+pub use uri::SpiffeUri;
 
 /// The longest trust domain (SPIFFE-ID section 2.1).
 pub const TRUST_DOMAIN_BYTES_MAX: usize = 255;

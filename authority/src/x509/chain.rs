@@ -49,6 +49,15 @@ impl Usage {
     }
 }
 
+/// The rules that a leaf must follow.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Profile {
+    /// carrack's own: the extended key usage is present, and the leaf does not outlive its issuer.
+    Own,
+    /// Only those of X509-SVID and RFC 5280, which require neither.
+    Standard,
+}
+
 /// Why a chain is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
@@ -136,10 +145,21 @@ pub fn verify_path(
     now: Timestamp,
     usage: Usage,
 ) -> Result<CertificateFacts, ChainError> {
+    verify_with_profile(leaf, intermediates, anchors, now, usage, Profile::Own)
+}
+
+pub(super) fn verify_with_profile(
+    leaf: &[u8],
+    intermediates: &[&[u8]],
+    anchors: &[&[u8]],
+    now: Timestamp,
+    usage: Usage,
+    profile: Profile,
+) -> Result<CertificateFacts, ChainError> {
     expect_at_most("intermediate certificates", intermediates.len(), INTERMEDIATES_MAX)?;
     expect_at_most("trusted roots", anchors.len(), ANCHORS_MAX)?;
     let facts = CertificateFacts::read(leaf)?;
-    check_leaf(&facts, usage)?;
+    check_leaf(&facts, usage, profile)?;
     let roots = anchors.iter().map(|anchor| CertificateFacts::read(anchor)).collect::<Result<Vec<_>, _>>()?;
     let anchors: Vec<_> = anchors.iter().map(|anchor| CertificateDer::from(*anchor)).collect();
     let anchors = anchors.iter().map(anchor_from_trusted_cert).collect::<Result<Vec<_>, _>>()?;
@@ -148,7 +168,7 @@ pub fn verify_path(
     let end_entity = EndEntityCert::try_from(&certificate)?;
     let refusal = RefCell::new(None);
     let check = |path: &VerifiedPath<'_>| {
-        check_path(&facts, path, &roots, now).map_err(|error| {
+        check_path(&facts, path, &roots, now, profile).map_err(|error| {
             refusal.replace(Some(error));
             webpki::Error::UnknownIssuer
         })
@@ -259,7 +279,7 @@ fn expect_at_most(what: &'static str, count: usize, count_max: usize) -> Result<
     if count > count_max { Err(ChainError::TooMany { what, count, count_max }) } else { Ok(()) }
 }
 
-fn one_uri(facts: &CertificateFacts) -> Result<&str, ChainError> {
+pub(super) fn one_uri(facts: &CertificateFacts) -> Result<&str, ChainError> {
     match facts.uris.as_slice() {
         [uri] => Ok(uri),
         uris => Err(ChainError::UriCount { count: uris.len() }),
@@ -267,14 +287,14 @@ fn one_uri(facts: &CertificateFacts) -> Result<&str, ChainError> {
 }
 
 /// X509-SVID section 5.1: a leaf signs handshakes and nothing else.
-fn check_leaf(facts: &CertificateFacts, usage: Usage) -> Result<(), ChainError> {
+fn check_leaf(facts: &CertificateFacts, usage: Usage, profile: Profile) -> Result<(), ChainError> {
     let usages = facts.key_usages.unwrap_or_default();
     let signs_others = usages.contains(KeyUsages::CERTIFICATE_SIGN) || usages.contains(KeyUsages::REVOCATION_LIST_SIGN);
     if facts.is_ca || signs_others {
         Err(unsuited(facts, "it may sign other certificates, so that it is no leaf"))
     } else if !usages.contains(KeyUsages::DIGITAL_SIGNATURE) {
         Err(unsuited(facts, "its key usage lacks digitalSignature"))
-    } else if !facts.purposes.contains(&usage.purpose()) {
+    } else if !facts.purposes.contains(&usage.purpose()) && (profile == Profile::Own || !facts.purposes.is_empty()) {
         Err(unsuited(facts, "its extended key usage lacks this side of the handshake"))
     } else {
         Ok(())
@@ -288,13 +308,14 @@ fn check_path(
     path: &VerifiedPath<'_>,
     roots: &[CertificateFacts],
     now: Timestamp,
+    profile: Profile,
 ) -> Result<(), ChainError> {
     let read = |certificate: &webpki::Cert<'_>| CertificateFacts::read(certificate.der().as_ref());
     let intermediates = path.intermediate_certificates().map(read).collect::<Result<Vec<_>, _>>()?;
     let mut refusal = ChainError::Untrusted(webpki::Error::UnknownIssuer);
     for root in roots.iter().filter(|root| is_anchor_of(root, path)) {
         let cas: Vec<&CertificateFacts> = intermediates.iter().chain([root]).collect();
-        match check_cas(leaf, &cas, now) {
+        match check_cas(leaf, &cas, now, profile) {
             Ok(()) => return Ok(()),
             Err(error) => refusal = error,
         }
@@ -302,13 +323,21 @@ fn check_path(
     Err(refusal)
 }
 
-fn check_cas(leaf: &CertificateFacts, cas: &[&CertificateFacts], now: Timestamp) -> Result<(), ChainError> {
-    if !is_nested(leaf, cas[0]) {
+fn check_cas(
+    leaf: &CertificateFacts,
+    cas: &[&CertificateFacts],
+    now: Timestamp,
+    profile: Profile,
+) -> Result<(), ChainError> {
+    if profile == Profile::Own && !is_nested(leaf, cas[0]) {
         return Err(unsuited(leaf, "its dates are not within its issuer's"));
     }
     let mut followers = 0_usize;
     for ca in cas {
         expect_valid(ca, now)?;
+        if ca.key_usages.is_some_and(|usages| !usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
+            return Err(unsuited(ca, "its key usage lacks keyCertSign"));
+        }
         if ca.path_length.is_some_and(|length| usize::from(length) < followers) {
             return Err(unsuited(ca, "more CA certificates follow it than its path length allows"));
         }

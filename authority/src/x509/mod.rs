@@ -19,6 +19,7 @@ pub mod server;
 pub mod signature;
 mod signing;
 pub mod supplied;
+pub mod svid;
 pub mod template;
 #[cfg(test)]
 pub(crate) mod testing;
