@@ -39,10 +39,7 @@ pub fn canonical_path(path: &str) -> Result<String, Ambiguous> {
     if !path.starts_with('/') {
         return refused("does not begin with `/`");
     }
-    let unescaped = match unescape(path) {
-        Ok(unescaped) => unescaped,
-        Err(reason) => return refused(reason),
-    };
+    let unescaped = unescape(path)?;
     let Some(segments) = segments(&unescaped) else { return refused("leaves the root by `..`") };
     if segments.iter().any(|segment| is_dot_with_parameter(segment)) {
         return refused("has a `.` or `..` with a parameter");
@@ -59,7 +56,12 @@ const fn is_sub_delimiter(byte: u8) -> bool {
     matches!(byte, b'!' | b'$' | b'&' | b'\'' | b'(' | b')' | b'*' | b'+' | b',' | b';' | b'=')
 }
 
-fn unescape(path: &str) -> Result<String, &'static str> {
+/// Decodes the characters that need no escaping, and escapes all others.
+pub(super) fn unescape(path: &str) -> Result<String, Ambiguous> {
+    normalize_escapes(path).map_err(|reason| ambiguous("path", path, reason))
+}
+
+fn normalize_escapes(path: &str) -> Result<String, &'static str> {
     let (mut unescaped, mut bytes) = (String::with_capacity(path.len()), path.bytes());
     while let Some(byte) = bytes.next() {
         let is_escaped = byte == b'%';

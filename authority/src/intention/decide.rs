@@ -2,16 +2,17 @@
 //!
 //! Of the intentions about both the one of the highest precedence decides; among several of one precedence deny beats allow. An L7
 //! intention is asked about the request: its first permission that fits decides, and if none fits, the default does. Without a request,
-//! or with one that can be read in two ways, it denies.
+//! or with one that can be read in two ways, it denies. A path that servers resolve differently must be allowed in every reading.
 
 use std::{fmt, iter};
 
 use super::{
     Action, Ambiguous, Effect, Intention, Pattern, Permission, Request, Source,
     permission::{HeaderTest, PathTest, ValueTest},
-    request::Parts,
+    readings::host_readings,
+    request::{HOST, Parts},
 };
-use crate::spiffe::Name;
+use crate::{given::Given, spiffe::Name};
 
 /// What decides where no intention does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +50,8 @@ pub enum L7Verdict {
     JwtPresent,
     /// No permission fits: the default decided.
     NoneFits(DefaultPolicy),
+    /// The canonical path is allowed, but this other reading of it is denied.
+    OtherReading(String, Box<Self>),
 }
 
 /// Who decided.
@@ -132,6 +135,13 @@ impl L7Verdict {
             Self::NoneFits(default) => {
                 format!("none of {of} permissions fits: {} ({})", Decider::Default(*default), default.action())
             }
+            Self::OtherReading(path, verdict) => {
+                format!(
+                    "some servers read the path as `{}`, for which {}",
+                    Given::new(path),
+                    verdict.explain(intention)
+                )
+            }
         }
     }
 }
@@ -182,8 +192,26 @@ fn ask_permissions(permissions: &[Permission], request: &Request, default: Defau
         Ok(parts) => parts,
         Err(why) => return (Action::Deny, L7Verdict::Ambiguous(why.clone())),
     };
+    let mut verdicts =
+        parts.paths.iter().map(|path| (path, ask_about_path(permissions, path, parts, request, default)));
+    let (_, canonical) = verdicts.next().expect("every path has a canonical reading");
+    if canonical.0.is_allow()
+        && let Some((path, (_, verdict))) = verdicts.find(|(_, (action, _))| !action.is_allow())
+    {
+        return (Action::Deny, L7Verdict::OtherReading(path.clone(), Box::new(verdict)));
+    }
+    canonical
+}
+
+fn ask_about_path(
+    permissions: &[Permission],
+    path: &str,
+    parts: &Parts,
+    request: &Request,
+    default: DefaultPolicy,
+) -> (Action, L7Verdict) {
     for (place, permission) in permissions.iter().enumerate() {
-        match permission.fits(parts, request) {
+        match permission.fits(path, parts, request) {
             Some(true) => return (permission.action, L7Verdict::Permission(place)),
             Some(false) => {}
             None => return (Action::Deny, L7Verdict::Unclear(place)),
@@ -198,13 +226,13 @@ impl Permission {
     }
 
     /// Whether it fits; `None` if that cannot be said.
-    fn fits(&self, parts: &Parts, request: &Request) -> Option<bool> {
+    fn fits(&self, path: &str, parts: &Parts, request: &Request) -> Option<bool> {
         let is_method = self.methods.is_empty() || self.methods.iter().any(|it| it.as_str() == parts.method);
         if !is_method || self.jwt.as_ref().is_some_and(|jwt| !jwt.is_met_by(request.claims())) {
             return Some(false);
         }
-        let headers = self.headers.iter().map(|header| header.fits(parts));
-        all(iter::once(self.path.fits(&parts.path)).chain(headers))
+        let headers = self.headers.iter().map(|header| header.fits(parts, self.action));
+        all(iter::once(self.path.fits(path)).chain(headers))
     }
 }
 
@@ -233,9 +261,18 @@ impl PathTest {
 }
 
 impl HeaderTest {
-    fn fits(&self, parts: &Parts) -> Option<bool> {
+    fn fits(&self, parts: &Parts, action: Action) -> Option<bool> {
         let values = parts.header(&self.name);
-        self.value.fits(values, self.ignores_case).map(|fits| fits != self.is_inverted)
+        // A test that excludes a host also excludes its other spellings. A test that admits a host admits only the one that it names.
+        let excludes_value = action.is_allow() == self.is_inverted;
+        let is_match = match values {
+            [host] if excludes_value && self.name.eq_ignore_ascii_case(HOST) => {
+                let differs = |reading: String| self.value.fits(&[reading], true).map(|is_match| !is_match);
+                !all(host_readings(host).into_iter().map(differs))?
+            }
+            values => self.value.fits(values, self.ignores_case)?,
+        };
+        Some(is_match != self.is_inverted)
     }
 }
 

@@ -12,6 +12,7 @@ mod entry;
 mod pattern;
 pub mod permission;
 mod precedence;
+mod readings;
 mod request;
 mod source;
 mod store;

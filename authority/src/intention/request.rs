@@ -5,9 +5,15 @@ use std::collections::BTreeMap;
 
 use super::{
     Ambiguous,
-    canonical::{ambiguous, canonical_path, is_token},
+    canonical::{ambiguous, is_token},
     claims::VerifiedClaims,
+    readings::path_readings,
 };
+
+/// The header that names the host in HTTP/1.1.
+pub(super) const HOST: &str = "host";
+/// The name of [`HOST`] in HTTP/2 and HTTP/3. Envoy uses it for HTTP/1.1 requests too.
+const AUTHORITY: &str = ":authority";
 
 /// A request in its canonical form, with what its verified JWTs say.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +26,8 @@ pub struct Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parts {
     pub(super) method: String,
-    pub(super) path: String,
+    /// Every reading of the path, the canonical one first.
+    pub(super) paths: Vec<String>,
     headers: BTreeMap<String, Vec<String>>,
 }
 
@@ -53,9 +60,16 @@ impl Parts {
         if !is_token(method) {
             return Err(ambiguous("method", method, "is no token"));
         }
-        let path = canonical_path(target.split_once('?').map_or(target, |(path, _)| path))?;
-        let mut parts = Self { method: method.to_ascii_uppercase(), path, headers: BTreeMap::new() };
+        let paths = path_readings(target.split_once('?').map_or(target, |(path, _)| path))?;
+        let mut parts = Self { method: method.to_ascii_uppercase(), paths, headers: BTreeMap::new() };
         for (name, value) in headers {
+            let name = match name.strip_prefix(':') {
+                None => name,
+                Some(_) if name.eq_ignore_ascii_case(AUTHORITY) => HOST,
+                // The other pseudo-headers repeat the method and the target, and no permission can name them.
+                Some(pseudo_header) if is_token(pseudo_header) => continue,
+                Some(_) => name,
+            };
             if !is_token(name) {
                 return Err(ambiguous("header name", name, "is no token"));
             }
@@ -64,6 +78,10 @@ impl Parts {
             }
             let value = value.trim_matches([' ', '\t']).to_owned();
             parts.headers.entry(name.to_ascii_lowercase()).or_default().push(value);
+        }
+        // A request may carry the same host under both names (RFC 9113 section 8.3.1).
+        if let Some(hosts) = parts.headers.get_mut(HOST) {
+            hosts.dedup();
         }
         Ok(parts)
     }

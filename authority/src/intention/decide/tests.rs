@@ -362,3 +362,45 @@ proptest! {
         prop_assert!(one.intention().is_none_or(|row| row.precedence() >= lowest));
     }
 }
+
+#[test]
+fn a_path_is_allowed_only_if_every_reading_is() {
+    let secret = permission(Action::Deny, PathTest::Exact("/secret".into()));
+    let rows = [l7(vec![prefix(Action::Deny, "/admin"), secret, prefix(Action::Allow, "/")])];
+    let bypasses =
+        ["/;/admin/x", "/;x/admin", "/secret;x", "/secret%3Bx", "/secret;x/y", "/a/;x/../admin", "/admin//../x"];
+    for path in bypasses {
+        assert!(!is_allowed(&rows[0], &get(path, &[])), "{path}");
+    }
+    for path in ["/cart;jsessionid=1", "/cars;color=red/admin", "/public?a=1;/admin", "/Admin"] {
+        assert!(is_allowed(&rows[0], &get(path, &[])), "{path}");
+    }
+    let detail = asked(&rows, Some(&get("/secret;x", &[])), ALL_ALLOWED).detail();
+    assert!(detail.contains("`/secret`") && detail.contains("permission 2 of 3"), "{detail}");
+}
+
+#[test]
+fn a_rule_that_excludes_a_host_excludes_all_its_spellings() {
+    let on_host = |action, host: &str, is_inverted| {
+        let test =
+            HeaderTest { name: "Host".into(), value: ValueTest::Exact(host.into()), is_inverted, ignores_case: false };
+        Permission { headers: vec![test], ..permission(action, PathTest::Any) }
+    };
+    let denies = l7(vec![on_host(Action::Deny, "admin.internal", false), prefix(Action::Allow, "/")]);
+    let allows_others = l7(vec![on_host(Action::Allow, "admin.internal", true)]);
+    let allows = l7(vec![on_host(Action::Allow, "web:8443", false)]);
+    for name in ["Host", ":authority"] {
+        let is_allowed = |row, host| is_allowed(row, &get("/", &[(name, host)]));
+        for row in [&denies, &allows_others] {
+            for host in
+                ["admin.internal", "ADMIN.Internal", "admin.internal:8443", "admin.internal.", "admin.internal.:1"]
+            {
+                assert!(!is_allowed(row, host), "{name}: {host}");
+            }
+            assert!(is_allowed(row, "web:8443"));
+        }
+        assert!(is_allowed(&allows, "web:8443") && !is_allowed(&allows, "web") && !is_allowed(&allows, "web:1"));
+    }
+    assert!(is_allowed(&denies, &get("/", &[("host", "web"), (":authority", "web")])));
+    assert!(!is_allowed(&denies, &get("/", &[("host", "web"), (":authority", "admin.internal")])));
+}

@@ -8,7 +8,7 @@ fn request(method: &str, target: &str, headers: &[(&str, &str)]) -> Result<Parts
 
 #[test]
 fn a_query_is_no_part_of_the_path() {
-    assert_eq!(request("GET", "/a?x=/../b%00", &[]).unwrap().path, "/a");
+    assert_eq!(request("GET", "/a?x=/../b%00", &[]).unwrap().paths, ["/a"]);
     assert_eq!(request("get", "/a?", &[]).unwrap().method, "GET");
     assert!(request("G ET", "/a", &[]).is_err());
 }

@@ -1,0 +1,96 @@
+//! The ways in which servers interpret the path and the host of a request. A rule that holds for only one of them could be bypassed.
+
+use std::collections::BTreeSet;
+
+use super::canonical::{Ambiguous, canonical_path, unescape};
+
+/// The canonical path first, then every other path that a server may resolve the request to. There are at most 24.
+///
+/// Servers differ in what `;` means: it is part of the name, starts a parameter of the segment (servlet containers), or starts the query
+/// (Fastify). They also differ in whether `//` is merged before or after `..` is resolved. A proxy in front may have decoded or
+/// normalized the path already.
+pub(super) fn path_readings(path: &str) -> Result<Vec<String>, Ambiguous> {
+    let canonical = canonical_path(path)?;
+    let decoded = unescape(path)?;
+    if !decoded.contains(';') && !decoded.contains("//") {
+        return Ok(vec![canonical]);
+    }
+    let mut others = BTreeSet::new();
+    for spelling in [path, &decoded, &resolve_dot_segments(&decoded), &canonical] {
+        let segments: Vec<&str> = spelling.split('/').map(before_semicolon).collect();
+        for reading in [spelling, &segments.join("/"), before_semicolon(spelling)] {
+            others.insert(canonical_path(reading)?);
+            others.insert(canonical_path(&resolve_dot_segments(&unescape(reading)?))?);
+        }
+    }
+    others.remove(&canonical);
+    Ok([canonical].into_iter().chain(others).collect())
+}
+
+fn before_semicolon(text: &str) -> &str {
+    text.split_once(';').map_or(text, |(before, _)| before)
+}
+
+/// RFC 3986 section 5.2.4, in which `..` also removes an empty segment.
+fn resolve_dot_segments(path: &str) -> String {
+    let mut kept = Vec::new();
+    let mut segments = path.split('/').skip(1).peekable();
+    while let Some(segment) = segments.next() {
+        if segment == ".." {
+            kept.pop();
+        }
+        if !matches!(segment, "." | "..") {
+            kept.push(segment);
+        } else if segments.peek().is_none() {
+            kept.push("");
+        }
+    }
+    format!("/{}", kept.join("/"))
+}
+
+/// The spellings of a `Host` value that select the same virtual host: servers ignore letter case, the port and a trailing dot.
+pub(super) fn host_readings(host: &str) -> [String; 4] {
+    let lowercase = host.to_ascii_lowercase();
+    let is_port = |(_, port): &(&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());
+    let name = lowercase.rsplit_once(':').filter(is_port).map_or(lowercase.as_str(), |(name, _)| name);
+    let (port, name) = (&lowercase[name.len()..], name.trim_end_matches('.'));
+    [host.to_owned(), lowercase.clone(), format!("{name}{port}"), name.to_owned()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_has_one_reading_for_each_way_to_resolve_it() {
+        for (path, expected) in [
+            ("/a/../b/%63", &["/b/c"][..]),
+            ("//a//b", &["/a/b"]),
+            ("/secret;x", &["/secret;x", "/secret"]),
+            ("/secret%3Bx", &["/secret;x", "/secret"]),
+            ("/;/admin/x", &["/;/admin/x", "/", "/admin/x"]),
+            ("/a;x/b;y", &["/a;x/b;y", "/a", "/a/b"]),
+            ("/admin//../x", &["/x", "/admin/x"]),
+            ("/a/;x/../admin", &["/a/admin", "/a/", "/admin"]),
+        ] {
+            assert_eq!(path_readings(path).unwrap(), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_path_with_an_invalid_reading_is_ambiguous() {
+        for path in ["/;/../a", "/a/..;/../b", "/a/..%3Bx/b"] {
+            assert!(path_readings(path).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_also_read_without_case_port_and_trailing_dot() {
+        assert_eq!(
+            host_readings("Admin.Test.:443"),
+            ["Admin.Test.:443", "admin.test.:443", "admin.test:443", "admin.test"]
+        );
+        assert_eq!(host_readings("[::1]")[3], "[::1]");
+        assert_eq!(host_readings("[::1]:80")[3], "[::1]");
+    }
+}
