@@ -79,6 +79,8 @@ pub const NAMESPACE_CLEANUP: FeatureLevel = THIRD;
 pub const UPGRADE_REVISIONS: FeatureLevel = THIRD;
 /// Every server decodes the escapes in selectors, so a selector written from here on was meant that way.
 pub const SELECTOR_ESCAPES: FeatureLevel = THIRD;
+/// The source of an intention can be an identity of a federated trust domain.
+pub const FOREIGN_SOURCES: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build reads, writes and decides.
@@ -93,6 +95,7 @@ const LATER: Later = &[
     ("Party", "Account", PROXIES),
     ("Party", "AllOf", NAMESPACES),
     ("Party", "Everywhere", NAMESPACES),
+    ("Party", "Foreign", FOREIGN_SOURCES),
     ("Resource", "Namespace", NAMESPACES),
     ("RotationCause", "FollowsProvider", OUTSIDE_ROOTS),
     ("RotationCause", "NotYetValid", CLOCKS),

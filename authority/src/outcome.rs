@@ -114,7 +114,9 @@ impl WatchKey {
     pub fn intentions_of(destination: &Party) -> Self {
         match destination {
             Party::Service(name) => Self::IntentionsOf(DestinationKey::of(name)),
-            Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) => Self::IntentionsOfAny,
+            Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => {
+                Self::IntentionsOfAny
+            }
         }
     }
 

@@ -185,6 +185,12 @@ bugs! {
     EnvelopeClosedByCount = "envelope-closed-by-count",
     /// A secondary that has followed an activation goes on with the roots that it has.
     RootsNotReadAnew = "roots-not-read-anew",
+    /// A proxy keeps its connections to an upstream whose certificate is revoked.
+    RevokedUpstreamStays = "revoked-upstream-stays",
+    /// A new root becomes active before federated trust domains had time to fetch it.
+    PartnerWaitSkipped = "partner-wait-skipped",
+    /// An identity of another trust domain is treated as our own service of the same name.
+    TrustDomainIgnored = "trust-domain-ignored",
 }
 
 /// A bound that the simulator may lower.

@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    spiffe::{Name, SpiffeId, SpiffePath, service_name},
+    spiffe::{Name, SpiffeId, SpiffePath, TrustDomain, service_name},
     time::Timestamp,
 };
 
@@ -38,10 +38,10 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// The namespaces of the destination and, if it is a service, of the source.
-    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+    /// The namespaces of the destination and, if it is a service of the trust domain `ours`, of the source.
+    pub fn namespaces<'a>(&'a self, ours: &TrustDomain) -> impl Iterator<Item = &'a str> + use<'a> {
         let source = match &self.source.path {
-            SpiffePath::Service { service, .. } => Some(service),
+            SpiffePath::Service { service, .. } => Some(service).filter(|_| self.source.trust_domain == *ours),
             SpiffePath::Agent { .. } | SpiffePath::Server { .. } | SpiffePath::Account { .. } => None,
         };
         source.into_iter().chain([&self.destination]).map(Name::namespace)
@@ -124,8 +124,8 @@ impl Flows {
     }
 
     /// Removes the pairs with an end in this namespace. Returns whether there were any.
-    pub(crate) fn remove_namespace(&mut self, namespace: &str) -> bool {
-        let found = self.all().filter(|flow| flow.seen.namespaces().any(|name| name == namespace));
+    pub(crate) fn remove_namespace(&mut self, namespace: &str, ours: &TrustDomain) -> bool {
+        let found = self.all().filter(|flow| flow.seen.namespaces(ours).any(|name| name == namespace));
         let found: Vec<(Timestamp, Pair)> = found.map(|flow| (flow.last_at, pair(&flow.seen))).collect();
         for entry in &found {
             self.by_pair.remove(&entry.1);

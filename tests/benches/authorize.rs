@@ -7,7 +7,8 @@ use anyhow::{Context, ensure};
 use carrack_authority::{
     id::{Revision, Serial},
     intention::{
-        Action, Connection, DefaultPolicy, Effect, Intention, IntentionsBySource, Known, Party, Source, authorize,
+        Action, ClientId, Connection, DefaultPolicy, Effect, Intention, IntentionsBySource, Known, Party, Source,
+        authorize,
     },
     revocation::RevokedIssuers,
     spiffe::{Name, SpiffeId, TrustDomain},
@@ -167,7 +168,8 @@ fn decide(sources: usize) -> anyhow::Result<Decided> {
     let rows = IntentionsBySource::new(rows.collect::<anyhow::Result<Vec<Intention>>>()?);
     let trust_domain: TrustDomain = "bench.carrack".parse()?;
     let source = Name::parse("source", &format!("web-{}", sources / 2))?;
-    let client = SpiffeId::service(trust_domain.clone(), Name::parse("datacenter", "dc1")?, source.clone());
+    let client =
+        ClientId::Local(SpiffeId::service(trust_domain.clone(), Name::parse("datacenter", "dc1")?, source.clone()));
     let asked = Connection {
         target: &target,
         client: &client,

@@ -15,6 +15,7 @@ mod consul_api;
 mod dev;
 mod disk_space;
 mod federation;
+mod foreign_sources;
 mod formation;
 mod host_life;
 mod independence;

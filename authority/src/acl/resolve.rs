@@ -135,7 +135,7 @@ impl Authorizer {
         match destination {
             Party::Service(name) => self.allows(Resource::Intention, name.namespace(), name.local(), Access::Read),
             // No rule names one.
-            Party::Account(_) => self.allows_all(Resource::Intention, Region::Every, Access::Read),
+            Party::Account(_) | Party::Foreign(_) => self.allows_all(Resource::Intention, Region::Every, Access::Read),
             wide => self.allows_any(Resource::Intention, Region::of(wide), Access::Read),
         }
     }
@@ -378,7 +378,9 @@ impl<'a> Region<'a> {
     fn of(party: &'a Party) -> Self {
         match party {
             Party::Everywhere => Self::Every,
-            Party::Service(_) | Party::Any | Party::AllOf(_) | Party::Account(_) => Self::Of(party.namespace()),
+            Party::Service(_) | Party::Any | Party::AllOf(_) | Party::Account(_) | Party::Foreign(_) => {
+                Self::Of(party.namespace())
+            }
         }
     }
 }

@@ -1,16 +1,17 @@
 //! Whether a connection may be: the answer of Consul's `authorize`, with the checks that it leaves out. One pure function, for servers
 //! and agents alike.
 
-use super::{Decider, DefaultPolicy, Intention, Request, Source, decide};
+use super::{ClientId, Decider, DefaultPolicy, Intention, Request, Source, decide};
 use crate::{
     id::Serial,
     key::Der,
     revocation::{Revocation, RevokedIssuer, RevokedIssuers},
-    spiffe::{Name, SpiffeId, SpiffePath, TrustDomain},
+    spiffe::{Name, SpiffeId, SpiffePath, SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::{
         CertificateFacts,
-        chain::{ChainError, Usage, verify_path},
+        chain::{Usage, verify_path},
+        svid::{SvidError, verify_svid},
     },
 };
 
@@ -20,7 +21,7 @@ pub struct Connection<'a> {
     /// The service that is reached.
     pub target: &'a Name,
     /// The name in the client's certificate.
-    pub client: &'a SpiffeId,
+    pub client: &'a ClientId,
     /// The serial of that certificate.
     pub serial: Option<Serial>,
     /// The certificate itself, if whoever asks has passed it on.
@@ -53,7 +54,7 @@ pub struct Known<'a> {
     pub revoked_issuers: &'a RevokedIssuers,
     /// The namespace of the client or of the target, if it is deleted.
     pub deleted_namespace: Option<&'a str>,
-    /// The bundle, to which a chain that is shown must lead.
+    /// The roots of the client's trust domain, to which a presented chain must lead. A foreign client without any is denied.
     pub roots: &'a [Der],
     /// Issuers that are known here, for who shows a leaf alone.
     pub issuers: &'a [Der],
@@ -64,7 +65,7 @@ pub struct Known<'a> {
 /// What an answer rests on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ground {
-    /// The client is of another trust domain.
+    /// The client is of another trust domain, which is not federated or for which no intention names the client.
     TrustDomain,
     /// The client's leaf is revoked.
     Revoked,
@@ -121,11 +122,10 @@ pub fn authorize<'a>(
     if let Some((ground, reason)) = refusal(asked, known) {
         return Authorized { is_allowed: false, ground, reason };
     }
-    let no_service = || Authorized { is_allowed: false, ground: Ground::NoService, reason: no_service(asked.client) };
-    let Some(source) = Source::of(asked.client) else { return no_service() };
+    let Some(source) = asked.client.source() else { return unnamed_client(asked.client) };
     let decision = decide(intentions, &source, asked.target, asked.request, known.default);
-    if matches!((&source, &decision.decider), (Source::Account(_), Decider::Default(_))) {
-        return no_service();
+    if matches!((&source, &decision.decider), (Source::FullId(_), Decider::Default(_))) {
+        return unnamed_client(asked.client);
     }
     let ground = match decision.decider {
         Decider::L4(_) => Ground::L4Intention,
@@ -133,6 +133,30 @@ pub fn authorize<'a>(
         Decider::Default(_) => Ground::Default,
     };
     Authorized { is_allowed: decision.is_allowed, ground, reason: decision.decider.to_string() }
+}
+
+/// Denies a client that is not one of our services and that no intention names.
+fn unnamed_client(client: &ClientId) -> Authorized {
+    let (ground, reason) = match client {
+        ClientId::Local(id) => (Ground::NoService, no_service(id)),
+        ClientId::Foreign(id) => (
+            Ground::TrustDomain,
+            format!(
+                "the client's certificate is of the trust domain {}, and no intention has {id} as its source",
+                id.trust_domain()
+            ),
+        ),
+    };
+    Authorized { is_allowed: false, ground, reason }
+}
+
+/// The reason for denying a client whose trust domain has no roots here.
+pub fn not_federated(client: &SpiffeUri, ours: &TrustDomain) -> String {
+    let theirs = client.trust_domain();
+    format!(
+        "the client's certificate is of the trust domain {theirs}, this one is {ours}, and no root of {theirs} is trusted \
+         (`carrack bundle list`)"
+    )
 }
 
 fn no_service(client: &SpiffeId) -> String {
@@ -143,26 +167,27 @@ fn no_service(client: &SpiffeId) -> String {
 
 /// What speaks against the client, whatever the intentions say.
 fn refusal(asked: &Connection<'_>, known: &Known<'_>) -> Option<(Ground, String)> {
-    let (client, ours) = (asked.client, known.trust_domain);
-    if client.trust_domain != *ours {
-        let theirs = &client.trust_domain;
-        let reason = format!("the client's certificate is of the trust domain {theirs}, this one is {ours}");
-        return Some((Ground::TrustDomain, reason));
+    if let ClientId::Foreign(id) = asked.client
+        && known.roots.is_empty()
+    {
+        return Some((Ground::TrustDomain, not_federated(id, known.trust_domain)));
     }
     if let Some(namespace) = known.deleted_namespace {
         return Some((Ground::Namespace, format!("the namespace `{namespace}` is deleted")));
     }
-    if let Some(revocation) = known.revocation {
+    // Serial numbers are unique only within our own trust domain.
+    if let (Some(revocation), ClientId::Local(_)) = (known.revocation, asked.client) {
         let why = why(&revocation.reason);
         let reason = format!("the client's certificate {} is revoked{why}", revocation.serial);
         return Some((Ground::Revoked, reason));
     }
+    // This applies to foreign clients too: the key of a revoked issuer can sign a certificate with any name.
     let Some(shown) = asked.certificate else {
         let how = "without ClientCert nothing shows that another one has issued the client's certificate";
         return known.revoked_issuers.all().next().map(|first| (Ground::RevokedIssuer, refused(first, how)));
     };
     let wrong = wrong_certificate(asked, &shown.facts, known.now).map(|reason| (Ground::Certificate, reason));
-    wrong.or_else(|| wrong_issuer(shown, known))
+    wrong.or_else(|| wrong_issuer(asked.client, shown, known))
 }
 
 fn why(reason: &str) -> String {
@@ -175,7 +200,7 @@ fn refused(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, how: &str) -> S
 
 /// What speaks against the chain that was shown, and against a leaf that was shown alone while issuers are revoked. What a certificate says
 /// of its issuer counts for nothing: who has a revoked issuer's key writes what he likes. The signatures count.
-fn wrong_issuer(shown: &ShownCertificate, known: &Known<'_>) -> Option<(Ground, String)> {
+fn wrong_issuer(client: &ClientId, shown: &ShownCertificate, known: &Known<'_>) -> Option<(Ground, String)> {
     let first = known.revoked_issuers.all().next();
     if shown.above.is_empty() && first.is_none() {
         return None;
@@ -186,9 +211,9 @@ fn wrong_issuer(shown: &ShownCertificate, known: &Known<'_>) -> Option<(Ground, 
     };
     let above = || shown.above.iter().chain(known.issuers);
     let sound: Vec<&Der> = above().filter(|der| revoked(der).is_none()).collect();
-    let error = leads_to_root(shown, &sound, known).err()?;
+    let error = leads_to_root(client, shown, &sound, known).err()?;
     let all: Vec<&Der> = above().collect();
-    let issuer = above().find_map(revoked).filter(|_| leads_to_root(shown, &all, known).is_ok());
+    let issuer = above().find_map(revoked).filter(|_| leads_to_root(client, shown, &all, known).is_ok());
     let reason = match (issuer, first) {
         (Some(issuer), _) => refused(&issuer, "it has issued the client's certificate"),
         (None, Some(first)) if shown.above.is_empty() => refused(
@@ -198,17 +223,26 @@ fn wrong_issuer(shown: &ShownCertificate, known: &Known<'_>) -> Option<(Ground, 
         _ => {
             return Some((
                 Ground::Certificate,
-                format!("ClientCert does not lead to a root of this trust domain: {error}"),
+                format!("ClientCert does not lead to a root of its trust domain: {error}"),
             ));
         }
     };
     Some((Ground::RevokedIssuer, reason))
 }
 
-fn leads_to_root(shown: &ShownCertificate, above: &[&Der], known: &Known<'_>) -> Result<(), ChainError> {
+fn leads_to_root(
+    client: &ClientId,
+    shown: &ShownCertificate,
+    above: &[&Der],
+    known: &Known<'_>,
+) -> Result<(), SvidError> {
+    if matches!(client, ClientId::Foreign(_)) {
+        let chain = [&[&shown.der], above].concat();
+        return verify_svid(&chain, |_| known.roots.to_vec(), known.now, Usage::Client).map(drop);
+    }
     let above: Vec<&[u8]> = above.iter().map(|der| der.as_bytes()).collect();
     let roots: Vec<&[u8]> = known.roots.iter().map(Der::as_bytes).collect();
-    verify_path(shown.der.as_bytes(), &above, &roots, known.now, Usage::Client).map(drop)
+    verify_path(shown.der.as_bytes(), &above, &roots, known.now, Usage::Client).map(drop).map_err(SvidError::from)
 }
 
 /// What speaks against the certificate that was shown.
@@ -268,7 +302,7 @@ mod tests {
     }
 
     fn ask(client: &str, revocation: Option<&Revocation>) -> Authorized {
-        let (target, client) = (name("db"), client.parse::<SpiffeId>().unwrap());
+        let (target, client) = (name("db"), ClientId::parse(client, &trust_domain()).unwrap());
         let asked = Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
         let trust_domain = "example.org".parse().unwrap();
         let default = DefaultPolicy::Acl(Action::Deny);
@@ -326,7 +360,7 @@ mod tests {
         fn ask(&self, leaf: Der, above: &[&SignedCertificate], is_revoked: bool, issuers: &[Der]) -> (bool, Ground) {
             let facts = CertificateFacts::read(leaf.as_bytes()).unwrap();
             let above = above.iter().map(|certificate| certificate.der.clone()).collect();
-            let (target, client) = (name("db"), facts.uris[0].parse::<SpiffeId>().unwrap());
+            let (target, client) = (name("db"), ClientId::parse(&facts.uris[0], &trust_domain()).unwrap());
             let shown = ShownCertificate { der: leaf, facts, above };
             let asked =
                 Connection { target: &target, client: &client, serial: None, certificate: Some(&shown), request: None };
@@ -397,7 +431,7 @@ mod tests {
     fn a_service_account_reaches_what_an_intention_with_its_full_id_allows_and_nothing_by_default() {
         let id = "spiffe://example.org/ns/shop/sa/web";
         let ask = |source: &str, client: &str, default: Action| {
-            let (target, client) = (name("db"), client.parse::<SpiffeId>().unwrap());
+            let (target, client) = (name("db"), ClientId::parse(client, &trust_domain()).unwrap());
             let asked = Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
             let (trust_domain, revoked_issuers) = ("example.org".parse().unwrap(), RevokedIssuers::default());
             let known = Known {

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     id::Revision,
-    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, service_name},
+    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, SpiffeUri, service_name},
     time::Timestamp,
 };
 
@@ -35,12 +35,14 @@ pub enum Party {
     Everywhere,
     /// A service account of Kubernetes, by its full id. It is only ever a source.
     Account(Account),
+    /// Any other full SPIFFE ID, which belongs to a federated trust domain. It is only ever a source.
+    Foreign(SpiffeUri),
 }
 
 impl Ord for Party {
     fn cmp(&self, other: &Self) -> Ordering {
         let place = |party: &Self| match party {
-            Self::Service(_) | Self::Account(_) => 0,
+            Self::Service(_) | Self::Account(_) | Self::Foreign(_) => 0,
             Self::Any => 1,
             Self::AllOf(_) => 2,
             Self::Everywhere => 3,
@@ -70,20 +72,30 @@ impl<'de> Deserialize<'de> for Wildcard {
 }
 
 impl Party {
-    /// Reads a service's name or `*`, with or without a namespace, or the full id of a service account; `what` says in errors what was
-    /// named.
+    /// Reads a service's name or `*`, with or without a namespace, or a full SPIFFE ID; `what` says in errors what was named.
     pub fn parse(what: &str, text: &str) -> Result<Self, SpiffeError> {
         match text.split_once('/') {
-            _ if text.starts_with(SCHEME)
-                && let Ok(account) = Account::parse(text) =>
-            {
-                Ok(Self::Account(account))
-            }
+            _ if text.starts_with(SCHEME) => text.parse().map(Self::from_full_id),
             None if text == WILDCARD => Ok(Self::Any),
             Some((WILDCARD, WILDCARD)) => Ok(Self::Everywhere),
             Some((namespace, WILDCARD)) => Ok(Self::all_of(&Name::parse_namespace(namespace)?)),
             _ => Name::parse_service(what, text).map(Self::Service),
         }
+    }
+
+    /// The party with this full ID. Messages carry parties as text, so the variant depends on the path alone, and a partner's service
+    /// account is a [`Self::Account`].
+    pub fn from_full_id(id: SpiffeUri) -> Self {
+        id.to_spiffe_id().as_ref().and_then(Account::of).map_or(Self::Foreign(id), Self::Account)
+    }
+
+    /// The full SPIFFE ID, if the party is named by one.
+    pub fn full_id(&self) -> Option<SpiffeUri> {
+        self.is_full_id().then(|| self.as_str().parse().expect("the text of a full ID was validated"))
+    }
+
+    const fn is_full_id(&self) -> bool {
+        matches!(self, Self::Account(_) | Self::Foreign(_))
     }
 
     /// Every service of a namespace.
@@ -108,20 +120,21 @@ impl Party {
             Self::AllOf(wildcard) => &wildcard.0,
             Self::Everywhere => EVERYWHERE,
             Self::Account(account) => account.as_str(),
+            Self::Foreign(id) => id.as_str(),
         }
     }
 
-    /// Its namespace, or `*`; of an account `default`.
+    /// Its namespace, or `*`; `default` for a full ID.
     pub fn namespace(&self) -> &str {
-        if matches!(self, Self::Account(_)) {
+        if self.is_full_id() {
             return DEFAULT_NAMESPACE;
         }
         self.as_str().split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace)
     }
 
-    /// Its name within the namespace, or `*`; of an account its full id.
+    /// Its name within the namespace, `*`, or its full ID.
     pub fn name(&self) -> &str {
-        if matches!(self, Self::Account(_)) {
+        if self.is_full_id() {
             return self.as_str();
         }
         self.as_str().split_once('/').map_or(self.as_str(), |(_, name)| name)
@@ -129,7 +142,7 @@ impl Party {
 
     /// Whether it stands for more than one service.
     pub const fn is_wildcard(&self) -> bool {
-        !matches!(self, Self::Service(_) | Self::Account(_))
+        matches!(self, Self::Any | Self::AllOf(_) | Self::Everywhere)
     }
 
     /// Whether the service is meant.
@@ -138,7 +151,7 @@ impl Party {
             Self::Service(name) => name == service,
             Self::Any | Self::AllOf(_) => self.namespace() == service.namespace(),
             Self::Everywhere => true,
-            Self::Account(_) => false,
+            Self::Account(_) | Self::Foreign(_) => false,
         }
     }
 

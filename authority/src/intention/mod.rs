@@ -6,6 +6,7 @@ pub mod bounds;
 mod by_source;
 mod canonical;
 pub mod claims;
+mod client;
 mod decide;
 mod draft;
 mod entry;
@@ -18,9 +19,10 @@ mod source;
 mod store;
 mod verify;
 
-pub use authorize::{Authorized, Connection, Ground, Known, ShownCertificate, authorize};
+pub use authorize::{Authorized, Connection, Ground, Known, ShownCertificate, authorize, not_federated};
 pub use by_source::IntentionsBySource;
 pub use canonical::{Ambiguous, canonical_path};
+pub use client::ClientId;
 pub use decide::{Decider, Decision, DefaultPolicy, L7Verdict, decide};
 pub use draft::{
     ClaimDraft, EntryDraft, HeaderDraft, HttpDraft, JwtDraft, JwtProviderDraft, PermissionDraft, SourceDraft,
@@ -29,6 +31,6 @@ pub use entry::{Action, DestinationKey, Effect, Intention, IntentionKey, Party};
 pub use pattern::Pattern;
 pub use permission::Permission;
 pub use request::Request;
-pub use source::{Account, Source};
+pub use source::{Account, OWN_FULL_ID, Source};
 pub use store::Intentions;
 pub use verify::{BadIntention, party_of_path, service_of_path, source_of_path};

@@ -11,7 +11,7 @@ const fn precedence(destination: &Party, source: &Party) -> u8 {
 
 const fn exactness(party: &Party) -> u8 {
     match party {
-        Party::Service(_) | Party::Account(_) => 2,
+        Party::Service(_) | Party::Account(_) | Party::Foreign(_) => 2,
         Party::Any | Party::AllOf(_) => 1,
         Party::Everywhere => 0,
     }

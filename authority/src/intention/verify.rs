@@ -10,12 +10,12 @@ use super::{
     canonical::{canonical_path, is_token},
     entry::WILDCARD,
     permission::{HeaderTest, Method, PathTest, ValueTest},
-    source::{Account, SCHEME},
+    source::SCHEME,
 };
 use crate::{
     given::Given,
     id::Revision,
-    spiffe::{DEFAULT_NAMESPACE, Name},
+    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeUri},
     time::Timestamp,
 };
 
@@ -288,19 +288,29 @@ fn action(text: &str) -> Option<Action> {
     [Action::Allow, Action::Deny].into_iter().find(|action| action.as_str() == text)
 }
 
-/// A source may also be a service account of Kubernetes, by its full id.
+/// A source may also be a full SPIFFE ID. The state machine checks its trust domain.
 fn source_party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadIntention> {
     if !text.starts_with(SCHEME) {
         return party(text, namespace, otherwise);
     }
     if !matches!(namespace, "" | DEFAULT_NAMESPACE) {
-        return bad("Namespace must be omitted: a service account's own stands in its id");
+        return bad("Namespace must be omitted if Name is a full SPIFFE ID");
     }
-    Account::parse(text).map(Party::Account).map_err(|error| BadIntention(format!("Name: {error}")))
+    match text.parse::<SpiffeUri>() {
+        _ if text.contains(WILDCARD) => {
+            bad("Name: a SPIFFE ID cannot contain the wildcard '*': name each identity in full")
+        }
+        Ok(id) if id.path().is_empty() => bad("Name is a trust domain, not an identity: add the path of the SPIFFE ID"),
+        Ok(id) => Ok(Party::from_full_id(id)),
+        Err(error) => bad(format!("Name is not a valid SPIFFE ID: {error}")),
+    }
 }
 
 /// `text` may say the namespace too, as people type it: `team-a/web`.
 fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadIntention> {
+    if text.starts_with(SCHEME) {
+        return bad("Name: only a source can be a full SPIFFE ID: write the service's name");
+    }
     let (in_text, name) = text.split_once('/').map_or((None, text), |(namespace, name)| (Some(namespace), name));
     let namespace = match in_text {
         Some(in_text) if !namespace.is_empty() && !namespace.eq_ignore_ascii_case(in_text) => {
@@ -376,7 +386,7 @@ pub fn party_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention
     }
 }
 
-/// The same of a source, which may be a service account of Kubernetes.
+/// The same of a source, which may be a full SPIFFE ID.
 pub fn source_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
     if text.starts_with(SCHEME) { source_party(text, "", namespace.as_str()) } else { party_of_path(text, namespace) }
 }
@@ -385,7 +395,7 @@ pub fn source_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntentio
 pub fn service_of_path(text: &str, namespace: &Name) -> Result<Name, BadIntention> {
     match party_of_path(text, namespace)? {
         Party::Service(name) => Ok(name),
-        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) => {
+        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => {
             bad("Name: wildcard character '*' cannot be used here: name one service")
         }
     }

@@ -7,10 +7,10 @@ use crate::{
     federation::{Page, Table},
     id::Revision,
     intention::{
-        Effect, Intention, IntentionKey, Intentions, Party,
+        Effect, Intention, IntentionKey, Intentions, OWN_FULL_ID, Party,
         bounds::{self, DESTINATION_BYTES_MAX, INTENTIONS_MAX, SERVICE_INTENTIONS_BYTES_MAX},
     },
-    levels::SOURCE_ORDER,
+    levels::{FOREIGN_SOURCES, SOURCE_ORDER},
     outcome::{Outcome, Rejection, WatchKey},
     planted::{self, Bug},
     spiffe::Name,
@@ -123,14 +123,28 @@ impl State {
 
     /// Refuses an intention with an end that cannot be.
     fn check_ends_of(&self, intention: &Intention) -> Result<(), Rejection> {
-        if let (Party::Account(account), Some(cluster)) = (&intention.source, self.cluster()) {
-            let ours = &cluster.trust_domain;
-            if !account.is_of(ours.as_str()) {
-                let reason = format!("its certificates would be of another trust domain: this one is {ours}");
-                return Err(check::invalid(format!("the source {}", account.as_str()), reason));
-            }
-        }
+        self.check_full_id(&intention.source)?;
         self.check_namespaces_of([&intention.destination, &intention.source])
+    }
+
+    /// A full ID names a service account of our own trust domain, or any identity of a federated one.
+    fn check_full_id(&self, source: &Party) -> Result<(), Rejection> {
+        let (Some(id), Some(cluster)) = (source.full_id(), self.cluster()) else { return Ok(()) };
+        let (theirs, ours) = (id.trust_domain(), &cluster.trust_domain);
+        let reason = if theirs == ours {
+            if matches!(source, Party::Account(_)) {
+                return Ok(());
+            }
+            OWN_FULL_ID.to_owned()
+        } else if self.federated_bundle(theirs).is_some() {
+            return self.require(FOREIGN_SOURCES);
+        } else {
+            format!(
+                "its certificates would be of another trust domain: this one is {ours}, and {theirs} is not federated; run \
+                 `carrack bundle federate` or `carrack bundle set` first"
+            )
+        };
+        Err(check::invalid(format!("the source {id}"), reason))
     }
 
     /// Keeps the order in which the sources of a destination were written: Terraform compares it with its own.

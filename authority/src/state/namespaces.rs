@@ -260,7 +260,8 @@ impl State {
             return;
         }
         // Also on creation: agents keep reporting the connections that they refuse to a deleted namespace's workloads.
-        if self.flows.remove_namespace(role.namespace()) {
+        let ours = self.cluster().map(|cluster| cluster.trust_domain.clone());
+        if ours.is_some_and(|ours| self.flows.remove_namespace(role.namespace(), &ours)) {
             change.touch(WatchKey::Flows);
         }
         if !role.is_live_namespace() {

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State, WatchKey,
-    id::{NodeId, Revision},
+    id::{FeatureLevel, NodeId, Revision},
     intention::{
         Action, DefaultPolicy, Effect, Intention, Source,
         bounds::{DESCRIPTION_BYTES_MAX, DESTINATION_BYTES_MAX, PERMISSIONS_MAX, SERVICE_INTENTIONS_BYTES_MAX},
         decide,
         permission::{JwtProvider, JwtRequirement},
     },
+    levels::readers::is_readable,
     state::StateRecord,
 };
 use uuid::Uuid;
@@ -280,4 +281,21 @@ fn a_destination_takes_rows_up_to_its_bytes_and_room_comes_back() {
     assert_eq!(together(&mut state, [put_intention(0, row(999))]), [Outcome::Done]);
     let sum = state.intentions().of_destination(&party("db")).map(|row| row.bytes()).sum::<usize>();
     assert_eq!(state.intentions().bytes_of_destination(&party("db")), sum);
+}
+
+#[test]
+fn a_foreign_source_needs_feature_level_3() {
+    for source in ["spiffe://partner.test/billing", "spiffe://partner.test/ns/shop/sa/api"] {
+        for level in [2, 3] {
+            let mut state = issuing();
+            raise_to(&mut state, FeatureLevel(level));
+            let bundle = Box::new(crate::trust::bundle("partner.test", "{}"));
+            let federate = Command::PutFederatedBundle { expected: Revision(0), bundle };
+            assert_eq!(propose(&mut state, START, federate), Outcome::Done);
+            let outcome = propose(&mut state, START, put_all(None, "web", &[allow(source, "web")]));
+            let is_too_low = matches!(outcome, Outcome::Rejected(Rejection::LevelTooLow { .. }));
+            assert_eq!((is_too_low, rows(&state, "web").len()), (level == 2, usize::from(level == 3)), "{source}");
+        }
+    }
+    assert!(!is_readable(&allow("spiffe://partner.test/billing", "web"), FeatureLevel(2)));
 }

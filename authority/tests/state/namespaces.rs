@@ -299,6 +299,22 @@ fn namespaces_whose_default_policy_is_gone_can_be_deleted_and_are_freed_in_one_r
 }
 
 #[test]
+fn a_deletion_keeps_the_traffic_of_a_partners_namespace_with_the_same_name() {
+    let mut state = issuing();
+    raise(&mut state);
+    assert_eq!(put(&mut state, &namespace(11, "team-a")), Outcome::Done);
+    let seen = ["example.org", "partner.test"].map(|trust_domain| Seen {
+        source: format!("spiffe://{trust_domain}/ns/team-a/dc/dc1/svc/api").parse().unwrap(),
+        ..crate::traffic::seen("api", "web", 1, 0)
+    });
+    assert_eq!(propose(&mut state, START, Command::NoteFlows(seen.into())), Outcome::Done);
+    let role = deleted(&state, "team-a");
+    assert_eq!(put(&mut state, &role), Outcome::Done);
+    let left: Vec<&str> = state.flows().all().map(|flow| flow.seen.source.trust_domain.as_str()).collect();
+    assert_eq!(left, ["partner.test"]);
+}
+
+#[test]
 fn at_feature_level_2_a_deletion_keeps_binding_rules_and_traffic() {
     let mut state = issuing();
     raise_to(&mut state, FeatureLevel(2));

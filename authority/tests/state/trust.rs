@@ -21,7 +21,7 @@ fn public_key(of: &str) -> PublicKey {
     PublicKey { kind: KeyKind::EcP256, spki: der(of), id: key_id(of) }
 }
 
-fn publish(datacenter: &str, node: u64, key: &str) -> Command {
+pub(crate) fn publish(datacenter: &str, node: u64, key: &str) -> Command {
     Command::PublishJwtKey(Box::new(JwtKey::new(name(datacenter), NodeId(node), public_key(key))))
 }
 
@@ -143,7 +143,7 @@ fn the_bundles_number_grows_exactly_when_its_content_changes() {
     assert_eq!(State::from_records(records).unwrap().bundle_sequence(), state.bundle_sequence());
 }
 
-fn bundle(trust_domain: &str, document: &str) -> FederatedBundle {
+pub(crate) fn bundle(trust_domain: &str, document: &str) -> FederatedBundle {
     FederatedBundle {
         trust_domain: trust_domain.parse().unwrap(),
         document: document.into(),

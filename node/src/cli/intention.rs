@@ -57,7 +57,7 @@ pub enum IntentionCommand {
 /// Both ends.
 #[derive(Clone, Debug, Args)]
 pub struct PairArgs {
-    /// The service that reaches; where an intention is named also `*`: every one
+    /// The client: a service, a full SPIFFE ID of a federated trust domain, or `*` in an intention
     #[arg(value_name = "SOURCE")]
     pub source: String,
     /// The service that is reached; where an intention is named also `*`: every one
@@ -270,7 +270,11 @@ impl ExplainArgs {
         if !explained.detail.is_empty() {
             output.line(&visible(&explained.detail))?;
         }
-        let from = if explained.default_from == "acl" { "as ACLs have it" } else { "by default_intention_policy" };
+        let from = match explained.default_from.as_str() {
+            "acl" => "as ACLs have it",
+            "full_id" => "because no wildcard or default policy admits a source that is named by its full SPIFFE ID",
+            _ => "by default_intention_policy",
+        };
         match (explained.intention, explained.beaten.is_empty()) {
             (None, _) => output.line("\nNo intention is about both.")?,
             (Some(_), true) => output.line("\nNo other intention is about both.")?,

@@ -7,12 +7,13 @@ use axum::{body::Bytes, response::Response};
 use carrack_authority::{
     State,
     id::Serial,
-    intention::{Authorized, Connection, Known, Party, Request, ShownCertificate, Source, authorize as decide},
+    intention::{Authorized, ClientId, Connection, Known, Party, Request, ShownCertificate, authorize as decide},
     key::Der,
     root::Ca,
-    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, SpiffeId, SpiffePath},
+    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
     x509::{CertificateFacts, pem},
 };
+use carrack_host::jwt::document;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -28,21 +29,21 @@ use super::{
 pub(crate) struct Question {
     pub(super) target: Name,
     destination: Party,
-    pub(super) client: SpiffeId,
+    pub(super) client: ClientId,
     pub(super) serial: Option<Serial>,
     certificate: Option<ShownCertificate>,
 }
 
 impl Question {
     /// About a connection that a proxy has accepted. `chain`: what the client has shown, as far as the proxy passes it on.
-    pub(crate) fn of_connection(target: Name, client: SpiffeId, chain: Option<&str>) -> Result<Self, HttpError> {
+    pub(crate) fn of_connection(target: Name, client: ClientId, chain: Option<&str>) -> Result<Self, HttpError> {
         let certificate = chain.map(client_certificate).transpose()?;
         let serial = certificate.as_ref().map(|shown| shown.facts.serial);
         Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
     }
 
     /// Reads the body. The target lies in `namespace` where the body names no other.
-    pub(super) fn read(body: &Bytes, namespace: &Name) -> Result<Self, HttpError> {
+    pub(super) fn read(body: &Bytes, namespace: &Name, ours: &TrustDomain) -> Result<Self, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
         let mut fields = Fields::of_body("the question", body)?;
         let (target, client) = (fields.some_text("Target")?, fields.some_text("ClientCertURI")?);
@@ -63,7 +64,7 @@ impl Question {
         Ok(Self {
             destination: Party::Service(target.clone()),
             target,
-            client: client_id(&client)
+            client: client_id(&client, ours)
                 .map_err(|error| bad(format!("ClientCertURI is not a valid identity: {error}")))?,
             serial: given.or_else(|| certificate.as_ref().map(|shown| shown.facts.serial)),
             certificate,
@@ -72,11 +73,7 @@ impl Question {
 
     /// The namespace of the client or the target, if that is a deleted one.
     pub(super) fn deleted_namespace(&self, is_deleted: impl Fn(&str) -> bool) -> Option<&str> {
-        let source = match &self.client.path {
-            SpiffePath::Service { service, .. } => Some(service),
-            _ => None,
-        };
-        let mut named = source.into_iter().chain([&self.target]).map(Name::namespace);
+        let mut named = self.client.service().into_iter().chain([&self.target]).map(Name::namespace);
         named.find(|name| *name != DEFAULT_NAMESPACE && is_deleted(name))
     }
 
@@ -117,18 +114,23 @@ impl Question {
     pub(super) fn needs(&self) -> [Need<'_>; 2] {
         [Need::ServiceWrite(&self.target), Need::IntentionRead(&self.destination)]
     }
+}
 
-    /// Who the client says it is, if that is somebody who reaches services.
-    pub(super) fn source(&self) -> Option<Source<'_>> {
-        Source::of(&self.client)
-    }
+/// The roots in a federated bundle. A bundle that is missing, not fetched yet or unreadable has none, so its clients are denied.
+pub(super) fn federated_roots(document: Option<&str>) -> Vec<Der> {
+    document.and_then(|document| document::read(document).ok()).map(|bundle| bundle.roots).unwrap_or_default()
+}
+
+/// The roots that this server trusts for another trust domain.
+pub(super) fn roots_of_partner(state: &State, partner: &TrustDomain) -> Vec<Der> {
+    federated_roots(state.federated_bundle(partner).map(|bundle| bundle.document.as_str()))
 }
 
 /// A SPIFFE id, whose scheme and trust domain have no letter case (SPIFFE-ID, section 2). Its path has, and is never percent-encoded.
-fn client_id(text: &str) -> Result<SpiffeId, SpiffeError> {
+fn client_id(text: &str, ours: &TrustDomain) -> Result<ClientId, SpiffeError> {
     let path = text.match_indices('/').nth(2).map_or(text.len(), |(place, _)| place);
     let (authority, path) = text.split_at(path);
-    (authority.to_ascii_lowercase() + path).parse()
+    ClientId::parse(&(authority.to_ascii_lowercase() + path), ours)
 }
 
 fn client_certificate(text: &str) -> Result<ShownCertificate, HttpError> {
@@ -162,26 +164,32 @@ pub(super) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 
 /// On a server: from what it has applied, which needs no quorum, once it has caught up.
 pub(super) async fn answer(call: Call) -> Result<Response, HttpError> {
-    let question = Question::read(&call.body, &call.namespace()?)?;
+    let trust_domain = &call.edge.context.identity.trust_domain;
+    let question = Question::read(&call.body, &call.namespace()?, trust_domain)?;
     call.edge.context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await.map_err(of_read)?;
     let view = call.local_view()?;
     question.needs().into_iter().try_for_each(|need| view.caller.expect(need, view.state()))?;
     let state = view.state();
-    let trust_domain = &call.edge.context.identity.trust_domain;
     let revoked_issuers = state.revoked_issuers();
     let is_any_revoked = revoked_issuers.all().next().is_some();
-    let roots = || state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect();
+    let roots = match &question.client {
+        ClientId::Foreign(id) => roots_of_partner(state, id.trust_domain()),
+        ClientId::Local(_) if question.is_about_issuer(is_any_revoked) => {
+            state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect()
+        }
+        ClientId::Local(_) => Vec::new(),
+    };
     let known = Known {
         trust_domain,
         default: call.edge.context.default_policy,
         revocation: question.serial.and_then(|serial| state.revocations().of_serial(&serial)).map(|found| &**found),
         revoked_issuers,
         deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),
-        roots: &if question.is_about_issuer(is_any_revoked) { roots() } else { Vec::new() },
+        roots: &roots,
         issuers: &if is_any_revoked { question.issuers(state) } else { Vec::new() },
         now: call.now(),
     };
-    let rows: Vec<_> = match question.source() {
+    let rows: Vec<_> = match question.client.source() {
         Some(source) => state.intentions().about(&source, &question.target).collect(),
         None => Vec::new(),
     };
@@ -196,12 +204,13 @@ mod tests {
 
     #[test]
     fn scheme_and_trust_domain_of_a_client_have_no_letter_case_and_its_path_has() {
-        let id = client_id("SPIFFE://Test.Example/ns/default/dc/dc1/svc/Web").unwrap();
+        let ours = "a.b".parse().unwrap();
+        let id = client_id("SPIFFE://Test.Example/ns/default/dc/dc1/svc/Web", &ours).unwrap();
         assert_eq!(id.to_string(), "spiffe://test.example/ns/default/dc/dc1/svc/Web");
         for text in
             ["spiffe://a.b/ns/default/dc/dc1/svc/%61a", "spiffe://a.b/NS/default/dc/dc1/svc/a", "SPIFFE://", "", "//é"]
         {
-            assert!(client_id(text).is_err(), "{text}");
+            assert!(client_id(text, &ours).is_err(), "{text}");
         }
     }
 }

@@ -182,6 +182,7 @@ impl IntentionDraft {
 
 fn check_same(field: &str, text: &str, namespace: &str, known: &Party) -> Result<(), HttpError> {
     let (namespace, name) = match text.rsplit_once('/') {
+        Some(_) if text.contains("://") => (namespace, text),
         Some((before, name)) => (before.rsplit('/').next().unwrap_or_default(), name),
         None => (namespace, text),
     };

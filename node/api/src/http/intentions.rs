@@ -8,8 +8,8 @@ use carrack_authority::{
     State, WatchKey,
     given::Given,
     intention::{
-        Decider, Decision, DefaultPolicy, Intention, Party, Request, Source, claims::VerifiedClaims, decide,
-        service_of_path,
+        Decider, Decision, DefaultPolicy, Intention, OWN_FULL_ID, Party, Request, Source, claims::VerifiedClaims,
+        decide, not_federated, service_of_path,
     },
     spiffe::Name,
 };
@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use super::{
     access::Need,
+    authorize::roots_of_partner,
     call::{Call, View},
     error::HttpError,
     intention_shapes::IntentionEntry,
@@ -123,8 +124,16 @@ pub(super) async fn check(call: Call) -> Result<Response, HttpError> {
     let rows: Vec<_> = view.state().intentions().about(&source, &destination).collect();
     let default = call.edge.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
-    let answer = call.json(&Checked { allowed: decision.is_allowed })?.with_freshness(view.freshness);
+    let allowed = decision.is_allowed && untrusted_source(&call, view.state(), &party).is_none();
+    let answer = call.json(&Checked { allowed })?.with_freshness(view.freshness);
     Ok(answer.into_response())
+}
+
+/// Why `authorize` denies this source whatever the intentions say: its trust domain has no trusted root.
+fn untrusted_source(call: &Call, state: &State, source: &Party) -> Option<String> {
+    let (id, ours) = (source.full_id()?, &call.edge.context.identity.trust_domain);
+    (id.trust_domain() != ours && roots_of_partner(state, id.trust_domain()).is_empty())
+        .then(|| not_federated(&id, ours))
 }
 
 /// How a decision came about.
@@ -142,7 +151,7 @@ struct Explained {
     beaten: Vec<IntentionEntry>,
     /// What holds where no intention decides: `allow` or `deny`.
     default: &'static str,
-    /// Where that comes from: `default_intention_policy` or `acl`.
+    /// Where that comes from: `default_intention_policy`, `acl`, or `full_id` for a source that no default policy admits.
     default_from: &'static str,
     /// Another source for which there are intentions, whose name differs in letter case alone.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -150,7 +159,7 @@ struct Explained {
 }
 
 impl Explained {
-    fn of(decision: &Decision<'_>, default: DefaultPolicy) -> Self {
+    fn of(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPolicy) -> Self {
         let intention = match decision.decider {
             Decider::L4(intention) | Decider::L7(intention, _) => Some(IntentionEntry::of(intention)),
             Decider::Default(_) => None,
@@ -161,8 +170,9 @@ impl Explained {
             detail: decision.detail(),
             intention,
             beaten: decision.beaten.iter().map(|row| IntentionEntry::of(row)).collect(),
-            default: default.action().as_str(),
+            default: source.default(default).action().as_str(),
             default_from: match default {
+                _ if matches!(source, Source::FullId(_)) => "full_id",
                 DefaultPolicy::Intentions(_) => "default_intention_policy",
                 DefaultPolicy::Acl(_) => "acl",
             },
@@ -176,13 +186,18 @@ pub(super) async fn explain(call: Call) -> Result<Response, HttpError> {
     let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
     let source = Source::of_party(&party).ok_or_else(|| bad("source stands for several services: name one"))?;
     let request = request(&call)?;
-    let (view, index) = call.watched_any(&WatchKey::intentions_matching(&destination)).await?;
+    let bundles = matches!(source, Source::FullId(_)).then_some(WatchKey::FederatedBundles);
+    let keys: Vec<WatchKey> = WatchKey::intentions_matching(&destination).into_iter().chain(bundles).collect();
+    let (view, index) = call.watched_any(&keys).await?;
     view.caller.expect(Need::IntentionRead(&Party::Service(destination.clone())), view.state())?;
     let rows: Vec<_> = view.state().intentions().about(&source, &destination).collect();
     let default = call.edge.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, request.as_ref(), default);
     let similar_source = similar_source(view.state(), &party, &destination);
-    let explained = Explained { similar_source, ..Explained::of(&decision, default) };
+    let mut explained = Explained { similar_source, ..Explained::of(&decision, &source, default) };
+    if let Some(reason) = untrusted_source(&call, view.state(), &party) {
+        explained = Explained { allowed: false, reason, detail: String::new(), ..explained };
+    }
     let answer = call.json(&explained)?.with_index(index).with_freshness(view.freshness);
     Ok(answer.into_response())
 }
@@ -191,7 +206,7 @@ pub(super) async fn explain(call: Call) -> Result<Response, HttpError> {
 fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<String> {
     let sources = state.intentions().matching_destination(destination).filter_map(|row| match &row.source {
         Party::Service(name) => Some(name.as_str()),
-        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) => None,
+        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => None,
     });
     let mut similar = sources.filter(|name| *name != source.as_str() && name.eq_ignore_ascii_case(source.as_str()));
     similar.next().map(str::to_owned)
@@ -211,7 +226,9 @@ fn request(call: &Call) -> Result<Option<Request>, HttpError> {
     if headers.len() > HEADERS_MAX {
         return Err(HttpError::BadRequest(format!("{} headers, at most {HEADERS_MAX} are looked at", headers.len())));
     }
-    let pairs = headers.iter().map(|header| header.split_once(':'));
+    // The name of a pseudo-header, such as `:authority`, starts with a colon.
+    let separator = |header: &str| header.match_indices(':').map(|(index, _)| index).find(|index| *index > 0);
+    let pairs = headers.iter().map(|header| separator(header).map(|index| (&header[..index], &header[index + 1..])));
     let pairs: Option<Vec<(&str, &str)>> = pairs.collect();
     let pairs = pairs.ok_or_else(|| bad("a `header` is written as `Name: value`"))?;
     let method = call.parameters.text("method").unwrap_or("GET");
@@ -276,7 +293,12 @@ fn single_source(what: &str, text: &str, namespace: &Name) -> Result<Party, Http
 }
 
 fn required_source(call: &Call) -> Result<Party, HttpError> {
-    single_source("source", required(call, "source")?, &call.namespace()?)
+    match single_source("source", required(call, "source")?, &call.namespace()?)? {
+        Party::Foreign(id) if *id.trust_domain() == call.edge.context.identity.trust_domain => {
+            Err(HttpError::BadRequest(format!("source is invalid: {OWN_FULL_ID}")))
+        }
+        party => Ok(party),
+    }
 }
 
 fn required_service(call: &Call, name: &str) -> Result<Name, HttpError> {

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use axum::response::Response;
 use carrack_authority::{
     State, WatchKey,
-    intention::{Decider, DefaultPolicy, Source, decide},
+    intention::{ClientId, Decider, DefaultPolicy, decide},
+    spiffe::TrustDomain,
     traffic::Flow,
 };
 use serde::Serialize;
 
 use super::{
+    authorize::roots_of_partner,
     call::{Call, View},
     error::HttpError,
 };
@@ -19,7 +21,7 @@ use super::{
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Edge {
-    /// The service that the client is; else its whole SPIFFE id.
+    /// The client's name if it is one of our services, otherwise its full SPIFFE ID.
     source: String,
     destination: String,
     #[serde(rename = "SourceID")]
@@ -38,9 +40,13 @@ struct Edge {
 }
 
 impl Edge {
-    fn of(flow: &Flow, state: &State, default: DefaultPolicy) -> Self {
+    fn of(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> Self {
         let seen = &flow.seen;
-        let source = Source::of(&seen.source);
+        let client = ClientId::new(seen.source.clone(), ours);
+        // No intention can admit a client whose trust domain has no trusted root.
+        let is_trusted =
+            matches!(client, ClientId::Local(_)) || !roots_of_partner(state, &seen.source.trust_domain).is_empty();
+        let source = client.source().filter(|_| is_trusted);
         let decided = source.as_ref().map(|source| {
             let rows: Vec<_> = state.intentions().about(source, &seen.destination).collect();
             let decision = decide(rows.iter().map(|row| &***row), source, &seen.destination, None, default);
@@ -48,10 +54,7 @@ impl Edge {
         });
         let (allowed_now, by_default) = decided.unwrap_or((false, false));
         Self {
-            source: match source {
-                Some(Source::Service(service)) => service.to_string(),
-                _ => seen.source.to_string(),
-            },
+            source: client.service().map_or_else(|| client.to_string(), ToString::to_string),
             destination: seen.destination.to_string(),
             source_id: seen.source.to_string(),
             allowed: seen.allowed,
@@ -83,14 +86,14 @@ pub(super) const ROWS: &[&str] = &[
 
 /// `GET /v1/carrack/edges`
 pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
-    let default = call.edge.context.default_policy;
+    let (default, ours) = (call.edge.context.default_policy, &call.edge.context.identity.trust_domain);
     let read = |view: &View| {
         // Traffic of a deleted namespace must not turn into suggested intentions.
         let all = view.state().flows().all().filter(|flow| {
-            flow.seen.namespaces().all(|name| view.state().has_namespace(name))
-                && flow.seen.namespaces().any(|name| call.parameters.covers_namespace(name))
+            flow.seen.namespaces(ours).all(|name| view.state().has_namespace(name))
+                && flow.seen.namespaces(ours).any(|name| call.parameters.covers_namespace(name))
         });
-        Ok(all.map(|flow: &Arc<Flow>| Edge::of(flow, view.state(), default)).collect::<Vec<_>>())
+        Ok(all.map(|flow: &Arc<Flow>| Edge::of(flow, view.state(), ours, default)).collect::<Vec<_>>())
     };
     call.read(WatchKey::Flows, read).await
 }

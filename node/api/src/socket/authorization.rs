@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     intention::{
-        Authorized, Request as HttpLook,
+        Authorized, ClientId, Request as HttpLook,
         claims::{Claim, VerifiedClaims},
     },
-    spiffe::{Name, SpiffeId, SpiffePath},
+    spiffe::{Name, TrustDomain},
 };
 use carrack_proto::envoy_auth::{
     AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, HeaderValue, HeaderValueOption, HttpRequest,
@@ -39,14 +39,14 @@ impl Authorization {
 
 /// The service that is reached: the one that the filter's configuration names, else that of Envoy's own certificate, else the only one that the
 /// proxy may be.
-fn target(attributes: &AttributeContext, own: &[Name]) -> Result<Name, Status> {
+fn target(attributes: &AttributeContext, own: &[Name], ours: &TrustDomain) -> Result<Name, Status> {
     let named = attributes.context_extensions.get(SERVICE).map(|text| Name::parse_service("service", text));
     if let Some(named) = named {
         return named.map_err(|error| Status::invalid_argument(format!("{SERVICE} of the filter: {error}")));
     }
-    let certificate = attributes.destination.as_ref().and_then(|peer| peer.principal.parse::<SpiffeId>().ok());
-    match (certificate.map(|id| id.path), own) {
-        (Some(SpiffePath::Service { service, .. }), _) => Ok(service),
+    let certificate = attributes.destination.as_ref().and_then(|peer| ClientId::parse(&peer.principal, ours).ok());
+    match (certificate.as_ref().and_then(ClientId::service), own) {
+        (Some(service), _) => Ok(service.clone()),
         (_, [only]) => Ok(only.clone()),
         _ => Err(Status::invalid_argument(format!(
             "which service is reached is not known: name it as `{SERVICE}` in the context_extensions of the filter"
@@ -79,7 +79,7 @@ fn shown_chain(certificate: &str, headers: &[(String, String)]) -> Option<String
     Some(chain.filter(|chain| chain.starts_with(leaf.trim_end())).unwrap_or(leaf))
 }
 
-/// The headers without those that HTTP/2 alone has, whose content is asked for elsewhere.
+/// The request's headers, including `:authority`, under which Envoy sends `Host`.
 fn headers(http: &HttpRequest) -> Vec<(String, String)> {
     let raw = http.header_map.iter().flat_map(|map| &map.headers).map(|header| {
         let value = if header.raw_value.is_empty() {
@@ -91,7 +91,8 @@ fn headers(http: &HttpRequest) -> Vec<(String, String)> {
         (header.key.clone(), value)
     });
     let merged = http.headers.iter().map(|(name, value)| (name.clone(), value.clone()));
-    raw.chain(merged).filter(|(name, _)| !name.starts_with(':')).collect()
+    let host = (!http.host.is_empty()).then(|| (":authority".to_owned(), http.host.clone()));
+    raw.chain(merged).chain(host).collect()
 }
 
 fn claim(value: &Value) -> Claim {
@@ -113,7 +114,7 @@ fn verified(metadata: Option<&Metadata>) -> VerifiedClaims {
 }
 
 /// The program behind the proxy reads who its client is, without the chain that the agent has needed.
-fn without_chain(client: &SpiffeId) -> OkHttpResponse {
+fn without_chain(client: &ClientId) -> OkHttpResponse {
     let header =
         HeaderValue { key: CLIENT_CERTIFICATE.into(), value: format!("URI={client}"), ..HeaderValue::default() };
     OkHttpResponse { headers: vec![HeaderValueOption { header: Some(header), append_action: IN_PLACE }] }
@@ -150,12 +151,13 @@ impl Authorization {
             return Err(Status::unavailable(reason));
         }
         let (secret, rights) = self.0.rights(&caller).await?;
-        let target = target(&asked, rights.authorizer.services())?;
+        let ours = &edge.identity.trust_domain;
+        let target = target(&asked, rights.authorizer.services(), ours)?;
         if !rights.authorizer.service_write(&target) {
             return Err(Status::permission_denied(format!("this program ({caller}) is not the service {target}")));
         }
         let peer = asked.source.unwrap_or_default();
-        let client: SpiffeId = match peer.principal.parse() {
+        let client = match ClientId::parse(&peer.principal, ours) {
             Ok(client) => client,
             Err(error) => {
                 let message = format!("the client's certificate names no identity of a mesh: {error}");
@@ -193,7 +195,7 @@ impl Authorization {
 
 #[cfg(test)]
 mod tests {
-    use carrack_proto::envoy_auth::HeaderMap;
+    use carrack_proto::envoy_auth::{HeaderMap, Peer};
 
     use super::*;
 
@@ -216,15 +218,23 @@ mod tests {
             value: String::new(),
             raw_value: value.as_bytes().to_vec().into(),
         };
-        let map = HeaderMap { headers: vec![header(":path", "/"), header("x-a", "1"), header("x-a", "2")] };
+        let map = HeaderMap { headers: vec![header(":authority", "a"), header("x-a", "1"), header("x-a", "2")] };
         let http = HttpRequest { header_map: Some(map), ..HttpRequest::default() };
         let own = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(headers(&http), [own("x-a", "1"), own("x-a", "2")]);
+        assert_eq!(headers(&http), [own(":authority", "a"), own("x-a", "1"), own("x-a", "2")]);
     }
 
     #[test]
     fn the_service_is_named_by_the_filter_the_certificate_or_the_rule() {
         let name = |text: &str| Name::parse_service("service", text).unwrap();
+        let ours = "example.org".parse().unwrap();
+        let target = |attributes: &AttributeContext, own: &[Name]| target(attributes, own, &ours);
+        let presenting = |trust_domain: &str| {
+            let principal = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/api");
+            AttributeContext { destination: Some(Peer { principal, ..Peer::default() }), ..AttributeContext::default() }
+        };
+        assert_eq!(target(&presenting("example.org"), &[name("web")]).unwrap(), name("api"));
+        assert_eq!(target(&presenting("partner.test"), &[name("web")]).unwrap(), name("web"));
         let none = AttributeContext::default();
         assert_eq!(target(&none, &[name("web")]).unwrap(), name("web"));
         assert!(target(&none, &[name("web"), name("api")]).unwrap_err().message().contains(SERVICE));

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::response::Response;
 use carrack_authority::{
     id::{Revision, Serial},
-    intention::{Authorized, IntentionsBySource, Known, Request, authorize},
+    intention::{Authorized, ClientId, IntentionsBySource, Known, Request, authorize},
     revocation::Revocation,
     time::Timestamp,
 };
@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{HostCall, HostEdge, RIGHTS_WITHIN, of_unknown};
 use crate::http::{
     answer::Answer,
-    authorize::{Answered, Question},
+    authorize::{Answered, Question, federated_roots},
     error::HttpError,
 };
 
@@ -37,7 +37,9 @@ impl HostEdge {
     /// Remembers who wanted to reach whom, and what came of it.
     pub(crate) fn see(&self, question: &Question, answered: &Authorized) {
         self.metrics.count_flow(&question.client, &question.target, answered.is_allowed);
-        self.traffic.see(&question.client, &question.target, answered);
+        if let Some(client) = question.client.to_spiffe_id() {
+            self.traffic.see(&client, &question.target, answered);
+        }
     }
 
     /// Decides, and counts it. `None`: no server has sent the bundle yet.
@@ -54,7 +56,15 @@ impl HostEdge {
         });
         let revoked_issuers = &bundle.told.revoked_issuers;
         let is_any_revoked = revoked_issuers.all().next().is_some();
-        let roots = || bundle.told.roots.iter().map(|root| root.made.certificate.clone()).collect();
+        let roots = match &question.client {
+            ClientId::Foreign(id) => {
+                federated_roots(bundle.told.federated_bundles.get(id.trust_domain()).map(String::as_str))
+            }
+            ClientId::Local(_) if question.is_about_issuer(is_any_revoked) => {
+                bundle.told.roots.iter().map(|root| root.made.certificate.clone()).collect()
+            }
+            ClientId::Local(_) => Vec::new(),
+        };
         let known = Known {
             trust_domain: &self.identity.trust_domain,
             default: bundle.told.default_policy,
@@ -63,11 +73,11 @@ impl HostEdge {
             deleted_namespace: question.deleted_namespace(|name| {
                 bundle.told.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)
             }),
-            roots: &if question.is_about_issuer(is_any_revoked) { roots() } else { Vec::new() },
+            roots: &roots,
             issuers: &[],
             now: self.followed.now(),
         };
-        let about = question.source().into_iter().flat_map(|source| told.intentions.about(&source));
+        let about = question.client.source().into_iter().flat_map(|source| told.intentions.about(&source));
         let answered = authorize(about, &question.connection(request), &known);
         self.metrics.count_decision(answered.is_allowed, answered.ground);
         Some(answered)
@@ -75,7 +85,7 @@ impl HostEdge {
 }
 
 pub(super) async fn answer(call: HostCall) -> Result<Response, HttpError> {
-    let question = Question::read(&call.body, &call.namespace().await?)?;
+    let question = Question::read(&call.body, &call.namespace().await?, &call.edge.identity.trust_domain)?;
     call.expect(&question.needs()).await?;
     let secret = call.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
     let told = call.edge.told_of(&question, secret).await.map_err(of_unknown)?;

@@ -6,8 +6,8 @@ use std::{
 };
 
 use carrack_authority::{
-    intention::Ground,
-    spiffe::{Name, SpiffeId},
+    intention::{ClientId, Ground},
+    spiffe::Name,
     time::Timestamp,
 };
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
@@ -139,7 +139,7 @@ impl super::Metrics {
     }
 
     /// Counts a decision on an agent by client and service. Those beyond the bound share one line.
-    pub fn count_flow(&self, client: &SpiffeId, target: &Name, is_allowed: bool) {
+    pub fn count_flow(&self, client: &ClientId, target: &Name, is_allowed: bool) {
         let pair = (client.to_string(), target.to_string());
         let is_known = {
             let mut known = self.agent.known_flows.lock().unwrap_or_else(PoisonError::into_inner);

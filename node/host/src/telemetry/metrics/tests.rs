@@ -122,7 +122,7 @@ fn fill(metrics: &Metrics) {
     }]);
     metrics.count_decision(true, Ground::TrustDomain);
     let client = "spiffe://td/ns/default/dc/dc1/svc/api".parse().unwrap();
-    metrics.count_flow(&client, &Name::parse("service", "web").unwrap(), true);
+    metrics.count_flow(&carrack_authority::intention::ClientId::Local(client), &Name::parse("service", "web").unwrap(), true);
     metrics.connections(Port::Http).set(0);
     metrics.show_agent(&AgentReading {
         server: 0,

@@ -1,0 +1,119 @@
+//! Property test: `explain`, `authorize` and ext_authz agree on random intentions and requests.
+
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
+
+use carrack_proto::envoy_auth::{HeaderMap, HeaderValue, HttpRequest};
+use carrack_tests::wait;
+use reqwest::Url;
+use serde_json::{Value, json};
+
+use super::{Federation, PARTNER_API, PARTNER_WORKLOAD};
+
+const ROUNDS: usize = 25;
+const REQUESTS_PER_CLIENT: usize = 12;
+const SEGMENTS: [&str; 10] = ["admin", "admin", "v1", "secret", "admin;x", ";", "", "..", "%61dmin", "secret%3Bx"];
+const HOSTS: [&str; 4] = ["admin.internal", "ADMIN.internal:8443", "web", "web:8443"];
+const ROLES: [&str; 3] = ["admin", "Admin", "user"];
+const METHODS: [&str; 2] = ["GET", "POST"];
+
+/// A reproducible sequence of choices.
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, limit: usize) -> usize {
+        self.0 += 1;
+        let roll = BuildHasherDefault::<DefaultHasher>::default().hash_one(self.0);
+        usize::try_from(roll >> 40).expect("24 bits fit") % limit
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+
+    fn permission(&mut self) -> Value {
+        let header = |dice: &mut Self, name: &str, values: &[&str]| {
+            let test = dice.pick(&["Exact", "Prefix", "Suffix", "Contains"]);
+            json!({ "Header": [{ "Name": name, test: dice.pick(values), "Invert": dice.below(4) == 0 }] })
+        };
+        let http = match self.below(6) {
+            0 => json!({ "PathPrefix": self.pick(&["/", "/admin", "/v1/"]) }),
+            1 => json!({ "PathExact": self.pick(&["/secret", "/admin/v1"]) }),
+            2 => json!({ "PathRegex": "/(admin|secret)(/.*)?", "Methods": [self.pick(&METHODS)] }),
+            3 => header(self, "X-Role", &ROLES),
+            _ => header(self, "Host", &HOSTS),
+        };
+        json!({ "Action": self.pick(&["allow", "deny"]), "HTTP": http })
+    }
+
+    fn source(&mut self, name: &str) -> Option<Value> {
+        match self.below(6) {
+            0 => None,
+            1 => Some(json!({ "Name": name, "Action": self.pick(&["allow", "deny"]) })),
+            _ => {
+                let permissions: Vec<Value> = (0..=self.below(4)).map(|_| self.permission()).collect();
+                Some(json!({ "Name": name, "Permissions": permissions }))
+            }
+        }
+    }
+}
+
+/// A request as Envoy passes it to ext_authz: `Host` is called `:authority`.
+fn as_envoy_sends_it(method: &str, path: &str, host: &str, roles: &[&str]) -> HttpRequest {
+    let pseudo_headers = [(":authority", host), (":path", path), (":method", method), (":scheme", "https")];
+    let headers = pseudo_headers.into_iter().chain(roles.iter().map(|role| ("x-role", *role))).map(|(key, value)| {
+        HeaderValue { key: key.into(), raw_value: value.as_bytes().to_vec().into(), ..HeaderValue::default() }
+    });
+    let header_map = Some(HeaderMap { headers: headers.collect() });
+    HttpRequest { method: method.into(), path: path.into(), header_map, ..HttpRequest::default() }
+}
+
+fn explain(federation: &Federation, source: &str, request: &[(&str, String)]) -> Value {
+    let mut url = Url::parse("http://localhost/").expect("a URL");
+    url.query_pairs_mut().extend_pairs([("source", source), ("destination", "web")]).extend_pairs(request);
+    let path = format!("/v1/carrack/intention/explain?{}", url.query().expect("a query"));
+    federation.ours.any().client().with_token(&federation.ours.token).read(&path).expect("an explanation")
+}
+
+#[test]
+fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
+    let federation = Federation::form("allow");
+    let own_id = |service: &str| format!("spiffe://ours.test/ns/default/dc/dc1/svc/{service}");
+    let (mut dice, mut outcomes) = (Dice(0), BTreeSet::new());
+    for round in 0..ROUNDS {
+        // Only this round's entry allows the marker, so the agent has the whole entry once it does.
+        let marker = format!("{PARTNER_WORKLOAD}/round-{round}");
+        let sources = ["api", "*", PARTNER_API, PARTNER_WORKLOAD].into_iter().filter_map(|name| dice.source(name));
+        let sources: Vec<Value> = sources.chain([json!({ "Name": marker, "Action": "allow" })]).collect();
+        let entry = json!({ "Kind": "service-intentions", "Name": "web", "Sources": sources });
+        let server = federation.ours.any().client().with_token(&federation.ours.token);
+        let written = server.send("PUT", "/v1/config", Some(&entry)).expect("a response");
+        assert_eq!(written.status, 200, "{}", written.body);
+        wait::until("the agent to have the entry", || wait::holds(federation.ext_authz(&marker, None)?, String::new));
+
+        for source in ["api", "other", PARTNER_API, PARTNER_WORKLOAD] {
+            let client = if source.starts_with("spiffe:") { source.to_owned() } else { own_id(source) };
+            let is_allowed = explain(&federation, source, &[])["Allowed"] == true;
+            let question = json!({ "Target": "web", "ClientCertURI": client });
+            assert_eq!(federation.authorize(&question), [is_allowed; 2], "{source} under {entry}");
+            assert_eq!(federation.ext_authz(&client, None), Ok(is_allowed), "{source} under {entry}");
+
+            for _ in 0..REQUESTS_PER_CLIENT {
+                let segments: Vec<&str> = (0..=dice.below(3)).map(|_| dice.pick(&SEGMENTS)).collect();
+                let path = format!("/{}{}", segments.join("/"), dice.pick(&["", "?a=/admin"]));
+                let (method, host) = (dice.pick(&METHODS), dice.pick(&HOSTS));
+                let roles: Vec<&str> = (0..dice.below(3)).map(|_| dice.pick(&ROLES)).collect();
+                let mut request =
+                    vec![("method", method.into()), ("path", path.clone()), ("header", format!("Host: {host}"))];
+                request.extend(roles.iter().map(|role| ("header", format!("X-Role: {role}"))));
+                let explained = explain(&federation, source, &request);
+                let decided = federation.ext_authz(&client, Some(as_envoy_sends_it(method, &path, host, &roles)));
+                assert_eq!(decided, Ok(explained["Allowed"] == true), "{source}: {request:?}: {explained}");
+                outcomes.insert((source, explained["Allowed"] == true));
+            }
+        }
+    }
+    assert_eq!(outcomes.len(), 8, "every client must be both allowed and denied: {outcomes:?}");
+}
