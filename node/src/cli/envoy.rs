@@ -1,13 +1,16 @@
 //! `carrack envoy bootstrap`: a configuration with which Envoy is the proxy of a service, with secrets and decisions from the agent.
 
+mod clusters;
+
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use carrack_api::socket::ROOTS_BY_DOMAIN;
+use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
 use carrack_authority::spiffe::Name;
-use carrack_roles::proxy::Upstream;
+use carrack_roles::proxy::{Upstream, UpstreamTarget};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
+use self::clusters::{Endpoints, by_http_2, keepalive_socket_options};
 use super::{
     error::CliError,
     mesh::PlaceArgs,
@@ -21,6 +24,13 @@ const PROGRAM: &str = "local_program";
 const GRPC_PROGRAM: &str = "local_program_grpc";
 /// How long a stream may be silent: as long as a connection through Envoy's TCP proxy.
 const SILENT_FOR: &str = "3600s";
+/// How much client data Envoy buffers while it connects to the program. Beyond that it stops reading until the connection is up.
+const EARLY_DATA_BYTES_MAX: u32 = 64 * 1024;
+
+const CLIENT_FIRST_NOTE: &str = "Envoy connects to the program only after the client has sent data and an intention has allowed it. If the server \
+    speaks first, as in MySQL, SMTP, FTP or NATS, clients will hang; use `carrack proxy` for such a protocol";
+const SERVER_FIRST_RISK: &str = "--insecure-server-first lets a denied client read everything that the program sends, for as long as the client sends \
+    nothing. This includes any client with a certificate from a federated trust domain. `carrack proxy` supports such protocols without this risk";
 
 /// Envoy.
 #[derive(Clone, Debug, Subcommand)]
@@ -34,7 +44,7 @@ pub enum EnvoyCommand {
 pub enum Protocol {
     /// HTTP, also gRPC and WebSockets: intentions about requests are decided, too
     Http,
-    /// Anything else: intentions about connections are decided
+    /// Any protocol in which the client speaks first; only connection-level intentions apply. If the server speaks first, use `carrack proxy`
     Tcp,
 }
 
@@ -55,6 +65,9 @@ pub struct BootstrapArgs {
     /// What the program speaks
     #[arg(long, value_enum, default_value = "http")]
     pub protocol: Protocol,
+    /// With --protocol tcp, connect to the program before authorization so that it can speak first. A denied client that stays silent can then read everything the program sends; prefer `carrack proxy`
+    #[arg(long)]
+    pub insecure_server_first: bool,
     /// Address of Envoy's own administration
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:19000")]
     pub admin: SocketAddr,
@@ -70,6 +83,9 @@ impl EnvoyCommand {
         let Self::Bootstrap(arguments) = self;
         let configuration = arguments.configuration(selection, environment)?;
         arguments.place.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
+        if arguments.protocol == Protocol::Tcp && arguments.has_inbound_listener() {
+            output.note(if arguments.insecure_server_first { SERVER_FIRST_RISK } else { CLIENT_FIRST_NOTE });
+        }
         output.json(&configuration)
     }
 }
@@ -83,33 +99,23 @@ fn socket_address(address: SocketAddr) -> Value {
     json!({ "socket_address": { "address": address.ip().to_string(), "port_value": address.port() } })
 }
 
-/// Another service, or the program, by its host and port, which the command line has looked at.
-fn cluster(name: &str, address: &str) -> Value {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let (host, port) = (host.trim_start_matches('[').trim_end_matches(']'), port.parse::<u16>().unwrap_or_default());
-    let endpoint = json!({ "address": { "socket_address": { "address": host, "port_value": port } } });
+fn listener(name: &str, address: SocketAddr, filter_chain: &Value) -> Value {
     json!({
         "name": name,
-        "type": "STRICT_DNS",
-        "connect_timeout": "5s",
-        "load_assignment": { "cluster_name": name, "endpoints": [{ "lb_endpoints": [{ "endpoint": endpoint }] }] },
+        "address": socket_address(address),
+        "socket_options": keepalive_socket_options(),
+        "filter_chains": [filter_chain],
     })
-}
-
-/// Lets a cluster be spoken to by HTTP/2.
-fn by_http_2(mut cluster: Value, options: Value) -> Value {
-    cluster["typed_extension_protocol_options"] = json!({
-        "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
-            "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
-            "explicit_http_config": { "http2_protocol_options": options },
-        },
-    });
-    cluster
 }
 
 /// What an upstream is called in Envoy's configuration and metrics: after its service, and where another one is called so, after its address too.
 fn name_of(upstream: &Upstream, all: &[Upstream]) -> String {
-    let name = |upstream: &Upstream| format!("upstream_{}", upstream.service.as_str().replace('/', "_"));
+    let name = |upstream: &Upstream| match &upstream.target {
+        UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
+        UpstreamTarget::Id(id) => {
+            format!("upstream_{}{}", id.trust_domain(), id.path()).replace('/', "_").replace('.', "-")
+        }
+    };
     let own = name(upstream);
     match all.iter().filter(|other| name(other) == own).count() {
         // Envoy's metrics take a dot for the end of the name.
@@ -123,21 +129,36 @@ fn asked_of_agent() -> Value {
 }
 
 fn secret(name: &str) -> Value {
-    let source = json!({ "api_type": "GRPC", "transport_api_version": "V3", "grpc_services": [{ "envoy_grpc": { "cluster_name": AGENT } }] });
+    // By default Envoy waits up to 30 s before it reconnects to a restarted agent, and misses updates for that long.
+    let retry_policy = json!({ "retry_back_off": { "base_interval": "0.25s", "max_interval": "2s" } });
+    let service = json!({ "envoy_grpc": { "cluster_name": AGENT, "retry_policy": retry_policy } });
+    let source = json!({ "api_type": "GRPC", "transport_api_version": "V3", "grpc_services": [service] });
     json!({ "name": name, "sds_config": { "resource_api_version": "V3", "api_config_source": source } })
 }
 
-/// Who is shown, and who is believed: with `peer`, this service alone.
-fn tls(own: &Name, peer: Option<&Name>) -> Value {
-    let named = |service: &Name| {
-        let (namespace, service) = (regex::escape(service.namespace()), regex::escape(service.local()));
-        let regex = format!("spiffe://[^/]+/ns/{namespace}/dc/[^/]+/svc/{service}");
-        json!({ "match_typed_subject_alt_names": [{ "san_type": "URI", "matcher": { "safe_regex": { "regex": regex } } }] })
+/// Accepts only `target`. The command runs offline and does not know its own trust domain, so the secret pins it: each of these secrets is a
+/// SPIFFE validator that holds exactly one trust domain.
+fn upstream_validation(target: &UpstreamTarget) -> Value {
+    let (matcher, roots) = match target {
+        UpstreamTarget::Service(service) => {
+            let (namespace, service) = (regex::escape(service.namespace()), regex::escape(service.local()));
+            let regex = format!("spiffe://[^/]+/ns/{namespace}/dc/[^/]+/svc/{service}");
+            (json!({ "safe_regex": { "regex": regex } }), ROOTS.to_owned())
+        }
+        UpstreamTarget::Id(id) => (json!({ "exact": id.as_str() }), format!("spiffe://{}", id.trust_domain())),
     };
-    let validation = json!({
-        "default_validation_context": peer.map_or_else(|| json!({}), named),
-        "validation_context_sds_secret_config": secret(ROOTS_BY_DOMAIN),
-    });
+    json!({
+        "default_validation_context": { "match_typed_subject_alt_names": [{ "san_type": "URI", "matcher": matcher }] },
+        "validation_context_sds_secret_config": secret(&roots),
+    })
+}
+
+/// Accepts every identity of our own and of federated trust domains, because `ext_authz` decides afterwards.
+fn inbound_validation() -> Value {
+    json!({ "default_validation_context": {}, "validation_context_sds_secret_config": secret(ROOTS_BY_DOMAIN) })
+}
+
+fn tls(own: &Name, validation: &Value) -> Value {
     json!({
         "tls_params": { "tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3" },
         "tls_certificate_sds_secret_configs": [secret(own.as_str())],
@@ -145,49 +166,68 @@ fn tls(own: &Name, peer: Option<&Name>) -> Value {
     })
 }
 
-fn tcp_proxy(name: &str, cluster: &str) -> Value {
-    let settings = json!({ "stat_prefix": name, "cluster": cluster });
+/// `connects_on_data`: delay the upstream connection until client data has passed the earlier filters.
+fn tcp_proxy(name: &str, cluster: &str, endpoints: &Endpoints<'_>, connects_on_data: bool) -> Value {
+    let mut settings = json!({ "stat_prefix": name, "cluster": cluster });
+    endpoints.add_connect_retries(&mut settings);
+    if connects_on_data {
+        settings["upstream_connect_mode"] = "ON_DOWNSTREAM_DATA".into();
+        settings["max_early_data_bytes"] = EARLY_DATA_BYTES_MAX.into();
+    }
     extension("envoy.filters.network.tcp_proxy", "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy", settings)
 }
 
 impl BootstrapArgs {
+    const fn has_inbound_listener(&self) -> bool {
+        self.place.upstreams.is_empty() || self.place.listen.is_some() || self.place.to.is_some()
+    }
+
     fn configuration(
         &self,
         selection: &NamespaceSelection,
         environment: &BTreeMap<String, String>,
     ) -> Result<Value, CliError> {
+        if self.insecure_server_first && self.protocol != Protocol::Tcp {
+            let what = "--insecure-server-first applies only to TCP";
+            return Err(CliError::usage(what, "add --protocol tcp, or remove --insecure-server-first"));
+        }
         let (service, place) = (&self.service.resolve_in(selection)?, &self.place);
         let upstreams = place.resolve_upstreams(selection)?;
         let mut listeners = Vec::new();
         let mut clusters = vec![agent(&place.socket(environment)?.display().to_string())];
-        if place.upstreams.is_empty() || place.listen.is_some() || place.to.is_some() {
-            listeners.push(self.inbound(service, place.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into())));
-            let to = place.to.as_deref().unwrap_or("127.0.0.1:8080");
-            clusters.push(cluster(PROGRAM, to));
+        if self.has_inbound_listener() {
+            let program = Endpoints::of_program(place.to.as_deref().unwrap_or("127.0.0.1:8080"));
+            listeners.push(self.inbound(
+                service,
+                place.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into()),
+                &program,
+            ));
+            clusters.push(program.cluster(PROGRAM));
             if self.protocol == Protocol::Http {
-                clusters.push(by_http_2(cluster(GRPC_PROGRAM, to), json!({})));
+                clusters.push(by_http_2(program.cluster(GRPC_PROGRAM), json!({})));
             }
         }
         for upstream in &upstreams {
-            let Upstream { service: other, listen, remote } = upstream;
-            let name = name_of(upstream, &upstreams);
-            let filters = json!([{ "filters": [tcp_proxy(&name, &name)] }]);
-            listeners.push(json!({ "name": name, "address": socket_address(*listen), "filter_chains": filters }));
-            let mut cluster = cluster(&name, remote);
-            let tls = json!({ "common_tls_context": tls(service, Some(other)) });
+            let (name, endpoints) = (name_of(upstream, &upstreams), Endpoints::of_upstream(&upstream.remotes));
+            let filter_chain = json!({ "filters": [tcp_proxy(&name, &name, &endpoints, false)] });
+            listeners.push(listener(&name, upstream.listen, &filter_chain));
+            let mut cluster = endpoints.cluster(&name);
+            let tls = json!({ "common_tls_context": tls(service, &upstream_validation(&upstream.target)) });
             let kind = "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
             cluster["transport_socket"] = extension("envoy.transport_sockets.tls", kind, tls);
             clusters.push(cluster);
         }
+        // Makes the agent serve our own roots as a SPIFFE validator, on which `upstream_validation` relies.
+        let metadata = json!({ DISABLE_SPIFFE_VALIDATION: false });
         Ok(json!({
-            "node": { "id": service.as_str(), "cluster": service.as_str() },
+            "node": { "id": service.as_str(), "cluster": service.as_str(), "metadata": metadata },
             "admin": { "address": socket_address(self.admin) },
             "static_resources": { "listeners": listeners, "clusters": clusters },
         }))
     }
 
-    fn inbound(&self, service: &Name, listen: SocketAddr) -> Value {
-        let mut context = tls(service, None);
+    fn inbound(&self, service: &Name, listen: SocketAddr, program: &Endpoints<'_>) -> Value {
+        let mut context = tls(service, &inbound_validation());
         if self.protocol == Protocol::Http {
             // A gRPC client that speaks TLS itself insists on it.
             context["alpn_protocols"] = json!(["h2", "http/1.1"]);
@@ -205,17 +245,18 @@ impl BootstrapArgs {
             tls,
         );
         let filters = match self.protocol {
-            Protocol::Http => vec![http()],
+            Protocol::Http => vec![http(program)],
             Protocol::Tcp => {
                 let asked = json!({
                     "stat_prefix": "inbound", "grpc_service": asked_of_agent(), "transport_api_version": "V3", "include_peer_certificate": true,
                 });
                 let kind = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz";
-                vec![extension("envoy.filters.network.ext_authz", kind, asked), tcp_proxy("inbound", PROGRAM)]
+                // This filter checks a connection only when the client first sends data, and never holds back the program's data.
+                let proxy = tcp_proxy("inbound", PROGRAM, program, !self.insecure_server_first);
+                vec![extension("envoy.filters.network.ext_authz", kind, asked), proxy]
             }
         };
-        let chains = json!([{ "transport_socket": tls, "filters": filters }]);
-        json!({ "name": "inbound", "address": socket_address(listen), "filter_chains": chains })
+        listener("inbound", listen, &json!({ "transport_socket": tls, "filters": filters }))
     }
 }
 
@@ -232,17 +273,23 @@ fn agent(socket: &str) -> Value {
 }
 
 /// Requests in one canonical form, each asked about.
-fn http() -> Value {
+fn http(program: &Endpoints<'_>) -> Value {
     let asked = json!({
         "grpc_service": asked_of_agent(),
         "transport_api_version": "V3",
         "include_peer_certificate": true,
         "encode_raw_headers": true,
+        // Envoy's default is 403, which clients take for a denial and do not retry.
+        "status_on_error": { "code": "ServiceUnavailable" },
         "metadata_context_namespaces": ["envoy.filters.http.jwt_authn"],
     });
     let asked = extension("envoy.filters.http.ext_authz", "envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", asked);
     let router = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router", json!({}));
-    let route = |cluster: &str| json!({ "cluster": cluster, "timeout": "0s", "idle_timeout": SILENT_FOR });
+    let route = |cluster: &str| {
+        let mut route = json!({ "cluster": cluster, "timeout": "0s", "idle_timeout": SILENT_FOR });
+        program.add_request_retries(&mut route);
+        route
+    };
     // gRPC needs HTTP/2, and programs that speak something else may know HTTP/1.1 alone, whatever their clients speak.
     let routes = json!([
         { "match": { "prefix": "/", "grpc": {} }, "route": route(GRPC_PROGRAM) },
@@ -300,6 +347,12 @@ mod tests {
         ];
         assert_eq!(names(&printed(&arguments), "listeners"), expected);
         assert_eq!(names(&printed(&arguments), "clusters")[1..], expected);
+    }
+
+    #[test]
+    fn an_upstream_with_a_spiffe_id_is_named_after_the_id() {
+        let configuration = printed(&["--upstream", "spiffe://partner.test/billing/v1=127.0.0.1:1@h:1"]);
+        assert_eq!(names(&configuration, "listeners"), ["upstream_partner-test_billing_v1"]);
     }
 
     #[test]

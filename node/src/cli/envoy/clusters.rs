@@ -1,0 +1,174 @@
+//! Envoy clusters for the local program and for upstreams: address resolution, load balancing, failover and TCP keep-alive.
+
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+
+use super::extension;
+
+/// Idle seconds before the first keep-alive probe.
+const KEEPALIVE_IDLE: u32 = 30;
+/// Seconds between keep-alive probes.
+const KEEPALIVE_INTERVAL: u32 = 10;
+/// Unanswered probes after which the kernel closes the connection.
+const KEEPALIVE_PROBES: u32 = 3;
+/// Connection attempts for a DNS name, whose number of addresses is unknown when the configuration is generated.
+const ATTEMPTS_PER_NAME: usize = 16;
+/// Connection attempts for each IP address of a list. Concurrent connections share one round-robin position, so an attempt can repeat an
+/// address that has not been ejected yet.
+const ATTEMPTS_PER_ADDRESS: usize = 3;
+/// Concurrent retries of HTTP requests. Envoy's default is 3; this is its default for concurrent requests.
+const CONCURRENT_RETRIES_MAX: u32 = 1024;
+
+/// The addresses of a cluster.
+pub(super) enum Endpoints<'a> {
+    /// A port on 127.0.0.1, or on ::1 if nothing listens on 127.0.0.1.
+    Localhost(u16),
+    /// IP addresses or DNS names, each with a port.
+    Hosts(Vec<(&'a str, u16)>),
+}
+
+/// Splits a `host:port` that the command line has validated.
+fn split(address: &str) -> (&str, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or_default())
+}
+
+fn is_ip_address(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok()
+}
+
+fn address(host: &str, port: u16) -> Value {
+    json!({ "address": { "socket_address": { "address": host, "port_value": port } } })
+}
+
+fn retry_backoff() -> Value {
+    json!({ "base_interval": "0.01s", "max_interval": "0.1s" })
+}
+
+impl<'a> Endpoints<'a> {
+    pub(super) fn of_program(address: &'a str) -> Self {
+        match split(address) {
+            (host, port) if host.eq_ignore_ascii_case("localhost") => Self::Localhost(port),
+            other => Self::Hosts(vec![other]),
+        }
+    }
+
+    pub(super) fn of_upstream(addresses: &'a [String]) -> Self {
+        Self::Hosts(addresses.iter().map(|address| split(address)).collect())
+    }
+
+    /// How often to try to connect, or `None` if there is only one endpoint.
+    fn connect_attempts(&self) -> Option<usize> {
+        match self {
+            Self::Localhost(_) => None,
+            Self::Hosts(hosts) if matches!(hosts[..], [(host, _)] if is_ip_address(host)) => None,
+            Self::Hosts(hosts) => {
+                let attempts = |host| if is_ip_address(host) { ATTEMPTS_PER_ADDRESS } else { ATTEMPTS_PER_NAME };
+                Some(hosts.iter().map(|(host, _)| attempts(host)).sum())
+            }
+        }
+    }
+
+    pub(super) fn cluster(&self, name: &str) -> Value {
+        let (has_names, endpoints) = match self {
+            Self::Localhost(port) => {
+                let mut endpoint = address("127.0.0.1", *port);
+                endpoint["additional_addresses"] = json!([address("::1", *port)]);
+                (false, vec![endpoint])
+            }
+            Self::Hosts(hosts) => (
+                hosts.iter().any(|(host, _)| !is_ip_address(host)),
+                hosts.iter().map(|(host, port)| address(host, *port)).collect(),
+            ),
+        };
+        let endpoints: Vec<Value> = endpoints.iter().map(|endpoint| json!({ "endpoint": endpoint })).collect();
+        let keepalive = json!({
+            "keepalive_time": KEEPALIVE_IDLE, "keepalive_interval": KEEPALIVE_INTERVAL, "keepalive_probes": KEEPALIVE_PROBES,
+        });
+        let mut cluster = json!({
+            "name": name,
+            "type": if has_names { "STRICT_DNS" } else { "STATIC" },
+            "connect_timeout": "5s",
+            "upstream_connection_options": { "tcp_keepalive": keepalive },
+            "load_assignment": { "cluster_name": name, "endpoints": [{ "lb_endpoints": endpoints }] },
+        });
+        if has_names {
+            // By default Envoy ignores the IPv4 addresses of a name that also has an IPv6 address.
+            cluster["dns_lookup_family"] = "ALL".into();
+        }
+        if self.connect_attempts().is_some() {
+            add_failover(&mut cluster);
+        }
+        cluster
+    }
+
+    /// Makes a TCP proxy try another address when a connection or its TLS handshake fails.
+    pub(super) fn add_connect_retries(&self, tcp_proxy: &mut Value) {
+        if let Some(attempts) = self.connect_attempts() {
+            tcp_proxy["max_connect_attempts"] = attempts.into();
+            tcp_proxy["backoff_options"] = retry_backoff();
+        }
+    }
+
+    /// Makes an HTTP route try another address when a connection fails. A request that has been sent is never repeated.
+    pub(super) fn add_request_retries(&self, route: &mut Value) {
+        if let Some(attempts) = self.connect_attempts() {
+            let kind = "envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate";
+            route["retry_policy"] = json!({
+                "retry_on": "connect-failure",
+                "num_retries": attempts - 1,
+                "retry_back_off": retry_backoff(),
+                "retry_host_predicate": [extension("envoy.retry_host_predicates.previous_hosts", kind, json!({}))],
+            });
+        }
+    }
+}
+
+/// Ejects an address after one failed connection. Error responses from a program do not count.
+fn add_failover(cluster: &mut Value) {
+    // A client waits this long for each address that drops packets.
+    cluster["connect_timeout"] = "2s".into();
+    cluster["outlier_detection"] = json!({
+        "split_external_local_origin_errors": true,
+        "consecutive_local_origin_failure": 1,
+        "enforcing_consecutive_5xx": 0,
+        "enforcing_success_rate": 0,
+        "enforcing_local_origin_success_rate": 0,
+        "max_ejection_percent": 100,
+        "interval": "1s",
+        "base_ejection_time": "5s",
+        "max_ejection_time": "30s",
+    });
+    cluster["common_lb_config"] = json!({
+        // Envoy uses ejected addresses only when all are ejected. By default it does so once half of them are.
+        "healthy_panic_threshold": { "value": 0.1 },
+        // By default an ejection reaches the worker threads up to a second later, and retries can run out meanwhile.
+        "update_merge_window": "0s",
+    });
+    cluster["circuit_breakers"] = json!({ "thresholds": [{ "max_retries": CONCURRENT_RETRIES_MAX }] });
+}
+
+/// Lets a cluster be spoken to by HTTP/2.
+pub(super) fn by_http_2(mut cluster: Value, options: Value) -> Value {
+    cluster["typed_extension_protocol_options"] = json!({
+        "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
+            "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
+            "explicit_http_config": { "http2_protocol_options": options },
+        },
+    });
+    cluster
+}
+
+/// TCP keep-alive for a listener, whose connections inherit it. The numbers are Linux's. Older versions of Envoy reject a listener's
+/// `tcp_keepalive` field.
+pub(super) fn keepalive_socket_options() -> Value {
+    let (socket, tcp) = (1, 6);
+    let option = |description: &str, level: u32, name: u32, value: u32| json!({ "description": description, "level": level, "name": name, "int_value": value });
+    json!([
+        option("SO_KEEPALIVE", socket, 9, 1),
+        option("TCP_KEEPIDLE", tcp, 4, KEEPALIVE_IDLE),
+        option("TCP_KEEPINTVL", tcp, 5, KEEPALIVE_INTERVAL),
+        option("TCP_KEEPCNT", tcp, 6, KEEPALIVE_PROBES),
+    ])
+}
