@@ -1,19 +1,15 @@
-//! Programs that get their identity at the agent's socket: Envoy and SPIFFE's clients for Python and Rust, unmodified, through a rotation of the
-//! root.
+//! Programs that get their identity at the agent's socket: SPIFFE's clients for Python and Rust, unmodified, through a rotation of the root.
 
 use std::{
     fs::{self, File},
-    io::{BufRead, BufReader, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    io::Write,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Stdio},
     sync::Arc,
 };
 
-use carrack_tests::{
-    agent::Agent, cluster::Cluster, foreign::Python, http::Http, openssl::openssl, ports::free_address,
-    steady::SteadyLoad, wait,
-};
+use carrack_tests::{agent::Agent, cluster::Cluster, foreign::Python, openssl::openssl, ports::free_address, wait};
 use rustix::process::getuid;
 use rustls::{
     RootCertStore,
@@ -22,7 +18,6 @@ use rustls::{
     server::WebPkiClientVerifier,
     sign::CertifiedKey,
 };
-use serde_json::json;
 use spiffe::{WorkloadApiClient, X509BundleSet, X509Source, X509SourceError, X509Svid};
 use tempfile::TempDir;
 
@@ -31,7 +26,7 @@ use crate::programs::{moved, pasted};
 const PAGE: &str = include_str!("../../docs/proxies.md");
 
 /// Ends a process with the test.
-struct Killed(Child);
+pub(crate) struct Killed(pub(crate) Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
@@ -43,7 +38,12 @@ impl Drop for Killed {
 
 /// A datacenter with an agent that has a socket, and rules that make the programs of this user these services.
 fn form(services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
-    let cluster = Cluster::form(1);
+    form_with(&[], services)
+}
+
+/// Like [`form`], with more flags for the server.
+pub(crate) fn form_with(flags: &[&str], services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
+    let cluster = Cluster::form_with(1, flags);
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("agent.sock");
     let mut agent = Agent::new("n1", directory.path());
@@ -59,7 +59,7 @@ fn form(services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
     (cluster, agent, directory, socket)
 }
 
-fn rotate(cluster: &Cluster) {
+pub(crate) fn rotate(cluster: &Cluster) {
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     wait::until("the rotation to be over", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
@@ -218,160 +218,4 @@ fn python_services_speak_mutual_tls_through_a_rotation_and_refuse_another_servic
     api.hear("after");
     api.wait_until_it_says("hello after");
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
-}
-
-/// An Envoy as `carrack envoy bootstrap` configures it; its administration.
-fn envoy(python: &Python, name: &str, socket: &Path, arguments: &[&str]) -> (Killed, Http) {
-    let admin = free_address();
-    let place = ["--admin", &admin.to_string(), "--socket", &socket.display().to_string()];
-    let command = [&["envoy", "bootstrap", name], &place[..], arguments].concat();
-    let configuration = carrack_tests::command::Carrack::new(command).run().expect_output();
-    let file = socket.with_file_name(format!("{name}-{}.json", admin.port()));
-    fs::write(&file, configuration).expect("it is written");
-    let program = python.path().with_file_name("envoy");
-    let validated = std::process::Command::new(&program).args(["--mode", "validate", "-c"]).arg(&file).output();
-    let validated = validated.expect("Envoy can be started");
-    assert!(validated.status.success(), "{}", String::from_utf8_lossy(&validated.stderr));
-    let log = File::create(file.with_extension("log")).expect("a log file can be made");
-    let mut command = std::process::Command::new(program);
-    command.arg("-c").arg(&file).args(["--use-dynamic-base-id", "--concurrency", "1"]).stderr(log);
-    (Killed(command.spawn().expect("Envoy can be started")), Http::new(admin))
-}
-
-/// The counters of an Envoy whose names end so.
-fn counted(admin: &Http, end: &str) -> Result<u64, String> {
-    let stats = admin.send("GET", "/stats", None)?;
-    let counts = stats.body.lines().filter_map(|line| line.split_once(": ")).filter(|(name, _)| name.ends_with(end));
-    Ok(counts.filter_map(|(_, count)| count.parse::<u64>().ok()).sum())
-}
-
-#[test]
-fn two_envoys_talk_through_a_rotation_and_intentions_decide_on_each_request() {
-    let python = Python::with_clients().expect("the clients can be installed");
-    let (cluster, agent, directory, socket) = form(&["web", "api"]);
-    let files = directory.path().join("www");
-    fs::create_dir_all(files.join("admin")).expect("a directory can be made");
-    for file in ["index.html", "admin/index.html"] {
-        fs::write(files.join(file), "hello").expect("it is written");
-    }
-    let [program, inbound, outbound, other] = [(); 4].map(|()| free_address());
-    let mut serving = python.command();
-    serving
-        .args(["-m", "http.server", "--bind", "127.0.0.1", "--directory"])
-        .arg(&files)
-        .arg(program.port().to_string());
-    let serving = serving.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null()).spawn();
-    let _serving = Killed(serving.expect("Python can be started"));
-    let place = |listen: SocketAddr| ["--listen".to_owned(), listen.to_string(), "--to".into(), program.to_string()];
-    let web = place(inbound);
-    let (_web, web) = envoy(&python, "web", &socket, &web.each_ref().map(String::as_str));
-    let upstream = ["--upstream".to_owned(), format!("web={outbound}@{inbound}")];
-    let api = [place(other).as_slice(), &upstream].concat();
-    let (_api, api) = envoy(&python, "api", &socket, &api.iter().map(String::as_str).collect::<Vec<_>>());
-    let client = Http::new(outbound);
-    let status = |path: &str| client.send("GET", path, None).map(|answer| answer.status);
-    let becomes = |path: &str, expected: u16| {
-        wait::until(&format!("{path} to be answered with {expected}"), || {
-            let status = status(path)?;
-            wait::holds(status == expected, || format!("{status}\n{}", agent.log()))
-        });
-    };
-    becomes("/", 403);
-
-    let first = json!([{ "Action": "deny", "HTTP": { "PathPrefix": "/admin" } }, { "Action": "allow", "HTTP": { "PathPrefix": "/" } }]);
-    let rules = directory.path().join("rules.json");
-    fs::write(&rules, first.to_string()).expect("it is written");
-    let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
-    manage(&["intention", "create", "--permissions", &rules.display().to_string(), "api", "web"]);
-    becomes("/", 200);
-    assert_eq!(status("/admin/"), Ok(403));
-
-    let load = SteadyLoad::start(move || {
-        let answer = Http::new(outbound).send("GET", "/", None)?;
-        wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))
-    });
-    load.wait_for(50);
-    let taken = counted(&web, "update_success").expect("Envoy answers");
-    rotate(&cluster);
-    wait::until("Envoy to have the new roots and leaves", || {
-        let now = counted(&web, "update_success")?;
-        wait::holds(now >= taken + 2, || format!("{now} secrets after {taken}"))
-    });
-    load.wait_for(50);
-    load.expect_no_failure();
-    for admin in [&web, &api] {
-        assert_eq!(counted(admin, "update_rejected"), Ok(0));
-        assert_eq!(counted(admin, "ssl.fail_verify_error"), Ok(0));
-    }
-
-    manage(&["intention", "create", "--deny", "api", "web"]);
-    becomes("/", 403);
-    assert!(!agent.log().contains("panicked"), "{}", agent.log());
-}
-
-/// Serves a program that takes every connection for a WebSocket and repeats what it is sent, until the test's process ends.
-fn websocket_program() -> SocketAddr {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("there is a free port");
-    let address = listener.local_addr().expect("it has an address");
-    let serve = |stream: TcpStream| {
-        let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
-        lines.by_ref().find(String::is_empty)?;
-        let switched = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
-        (&stream).write_all(switched.as_bytes()).ok()?;
-        lines.try_for_each(|line| (&stream).write_all(format!("{line}\n").as_bytes())).ok()
-    };
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            std::thread::spawn(move || serve(stream));
-        }
-    });
-    address
-}
-
-/// Opens a WebSocket and says something: the status of the answer, and what came back.
-fn websocket(address: SocketAddr) -> std::io::Result<(String, String)> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(wait::PATIENCE))?;
-    let asked = "GET /chat HTTP/1.1\r\nhost: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
-    stream.write_all(asked.as_bytes())?;
-    let mut lines = BufReader::new(stream.try_clone()?).lines();
-    let status = lines.next().transpose()?.unwrap_or_default();
-    let status = status.split(' ').nth(1).unwrap_or_default().to_owned();
-    if status != "101" {
-        return Ok((status, String::new()));
-    }
-    lines.by_ref().map_while(Result::ok).find(String::is_empty);
-    stream.write_all(b"hello\n")?;
-    Ok((status, lines.next().transpose()?.unwrap_or_default()))
-}
-
-#[test]
-fn grpc_and_websockets_pass_two_envoys_where_an_intention_allows_it() {
-    const SCRIPT: &str = include_str!("grpc_echo.py");
-    let python = Python::with_clients().expect("the clients can be installed");
-    let (cluster, agent, _directory, socket) = form(&["web", "api"]);
-    let grpc = free_address();
-    let serving = python.command().args(["-c", SCRIPT, "serve", &grpc.to_string()]).spawn();
-    let _serving = Killed(serving.expect("Python can be started"));
-    let programs = [grpc, websocket_program()];
-    let places = programs.map(|program| (program, free_address(), free_address()));
-    let _webs = places.map(|(program, inbound, _)| {
-        let place = ["--listen", &inbound.to_string(), "--to", &program.to_string()];
-        envoy(&python, "web", &socket, &place)
-    });
-    // One service may have several upstreams.
-    let upstreams = places.map(|(_, inbound, outbound)| format!("web={outbound}@{inbound}"));
-    let _api = envoy(&python, "api", &socket, &["--upstream", &upstreams[0], "--upstream", &upstreams[1]]);
-    let [for_grpc, for_websockets] = places.map(|(_, _, outbound)| outbound);
-    let expect_both = |grpc: &str, websockets: (&str, &str)| {
-        wait::until(&format!("{grpc} and {websockets:?}"), || {
-            let said = python.run(SCRIPT, &["ask", &for_grpc.to_string()]).map_err(|error| format!("{error:#}"))?;
-            let (status, repeated) = websocket(for_websockets).map_err(|error| error.to_string())?;
-            let is_so = said == grpc && (status.as_str(), repeated.as_str()) == websockets;
-            wait::holds(is_so, || format!("{said}, {status} {repeated}\n{}", agent.log()))
-        });
-    };
-    expect_both("PERMISSION_DENIED", ("403", ""));
-    cluster.carrack(&["intention", "create", "--allow", "api", "web"]).expect_output();
-    expect_both("hello again", ("101", "hello"));
 }

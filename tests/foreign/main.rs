@@ -4,6 +4,7 @@ mod ansible;
 mod apiserver;
 mod clocks;
 mod datacenters;
+mod envoy;
 mod full_disk;
 mod host_life;
 mod identities;

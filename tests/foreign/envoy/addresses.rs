@@ -1,0 +1,145 @@
+//! How Envoy reaches programs and upstreams: `localhost`, lists of addresses, DNS names and TCP keep-alive.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    thread,
+};
+
+use carrack_tests::{
+    ports::free_address,
+    proxy::{Talk, repeating_program},
+    steady::SteadyLoad,
+    wait,
+};
+use serde_json::{Value, json};
+
+use super::{Mesh, get, http_program, wait_for_status};
+
+fn open_mesh() -> Mesh {
+    let mesh = Mesh::form();
+    mesh.run(&["intention", "create", "--allow", "api", "web"]);
+    mesh
+}
+
+/// The distinct responses to 30 requests, none of which may fail.
+#[track_caller]
+fn responders(address: SocketAddr) -> Vec<String> {
+    let bodies: Result<BTreeSet<String>, String> = (0..30).map(|_| get(address)).collect();
+    bodies.expect("every request succeeds").into_iter().collect()
+}
+
+#[test]
+fn localhost_reaches_a_program_on_either_loopback_address() {
+    let mesh = open_mesh();
+    let mut programs = vec![free_address()];
+    // Some containers have no IPv6.
+    if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
+        programs.push((Ipv6Addr::LOCALHOST, free_address().port()).into());
+    }
+    for program in programs {
+        let to = format!("localhost:{}", http_program(program, "hello").port());
+        let webs = ["http", "tcp"].map(|protocol| mesh.web(&to, &["--protocol", protocol]));
+        let by_name = format!("localhost:{}", webs[0].1.port());
+        let (_api, outbounds) = mesh.api([("web", &by_name), ("web", &webs[1].1)]);
+        for outbound in outbounds {
+            wait_for_status(outbound, 200);
+            assert_eq!(responders(outbound), ["hello"], "{program}");
+        }
+    }
+}
+
+#[test]
+fn a_list_of_addresses_is_balanced_and_dead_ones_are_skipped() {
+    let mesh = open_mesh();
+    let [(first, one), (_second, two)] =
+        ["one", "two"].map(|body| mesh.web(&http_program(free_address(), body).to_string(), &[]));
+    // This address accepts connections and never starts a handshake.
+    let hung = TcpListener::bind(free_address()).expect("the port is free");
+    let dead = [free_address(), free_address(), hung.local_addr().expect("it has an address")];
+    let list = format!("{},{one},{},{},{two}", dead[0], dead[1], dead[2]);
+    let (_api, [direct, outbound]) = mesh.api([("web", &one), ("web", &list)]);
+    wait_for_status(direct, 200);
+
+    let load = SteadyLoad::start(move || get(outbound).map(drop));
+    load.wait_for(50);
+    load.expect_no_failure();
+    wait::until("both instances to respond", || wait::holds(responders(outbound) == ["one", "two"], String::new));
+    drop(first);
+    assert_eq!(responders(outbound), ["two"]);
+}
+
+/// A DNS server that resolves every name to 127.0.0.1, 127.0.0.2 and 127.0.0.3, and to ::1.
+fn dns_server() -> SocketAddr {
+    const HEADER_BYTES: usize = 12;
+    const TYPE_A: u8 = 1;
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
+    let address = socket.local_addr().expect("it has an address");
+    thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((_, client)) = socket.recv_from(&mut query) {
+            // A zero byte terminates the name. The type and the class follow.
+            let name_bytes = query[HEADER_BYTES..].iter().position(|byte| *byte == 0).expect("a name") + 1;
+            let question = &query[HEADER_BYTES..HEADER_BYTES + name_bytes + 4];
+            let kind = question[name_bytes + 1];
+            let records: Vec<Vec<u8>> = match kind {
+                TYPE_A => (1..=3).map(|last| vec![127, 0, 0, last]).collect(),
+                _ => vec![Ipv6Addr::LOCALHOST.octets().into()],
+            };
+            let byte = |length: usize| u8::try_from(length).expect("it is small");
+            let mut response = vec![query[0], query[1], 0x81, 0x80, 0, 1, 0, byte(records.len()), 0, 0, 0, 0];
+            response.extend(question);
+            for record in records {
+                response.extend([0xc0, byte(HEADER_BYTES), 0, kind, 0, 1, 0, 0, 0, 60, 0, byte(record.len())]);
+                response.extend(record);
+            }
+            socket.send_to(&response, client).expect("the response can be sent");
+        }
+    });
+    address
+}
+
+#[test]
+fn the_addresses_of_a_dns_name_are_balanced_and_dead_ones_are_skipped() {
+    let (mesh, dns) = (open_mesh(), dns_server());
+    let use_test_dns = |configuration: &mut Value| {
+        configuration["typed_dns_resolver_config"] = json!({
+            "name": "envoy.network.dns_resolver.cares",
+            "typed_config": {
+                "@type": "type.googleapis.com/envoy.extensions.network.dns_resolver.cares.v3.CaresDnsResolverConfig",
+                "resolvers": [{ "socket_address": { "address": "127.0.0.1", "port_value": dns.port() } }],
+            },
+        });
+    };
+    let port = free_address().port();
+    // Each program is also reached by a name, and listens on only one of the name's addresses.
+    let _webs = [(1, "one"), (3, "three")].map(|(last, body)| {
+        let program = http_program(([127, 0, 0, last], free_address().port()).into(), body);
+        let (listen, to) = (format!("127.0.0.{last}:{port}"), format!("program.test:{}", program.port()));
+        mesh.edited_envoy("web", &["--listen", &listen, "--to", &to], use_test_dns)
+    });
+    let outbound = free_address();
+    let _api = mesh.edited_envoy("api", &["--upstream", &format!("web={outbound}@web.test:{port}")], use_test_dns);
+    wait::until("both instances to respond", || wait::holds(responders(outbound) == ["one", "three"], String::new));
+}
+
+/// Whether the kernel runs a keep-alive timer for a connection whose local (column 1) or remote (column 2) address has this port.
+fn has_keepalive(column: usize, port: u16) -> bool {
+    let table = fs::read_to_string("/proc/net/tcp").expect("Linux lists its connections");
+    let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    rows.any(|row| row[column].ends_with(&format!(":{port:04X}")) && row[5].starts_with("02:"))
+}
+
+#[test]
+fn every_connection_of_envoy_has_tcp_keepalive() {
+    let (mesh, program) = (open_mesh(), repeating_program());
+    let (_web, inbound) = mesh.web(&program.to_string(), &["--protocol", "tcp"]);
+    let (_api, [outbound]) = mesh.api([("web", &inbound)]);
+    let _open = wait::until("a connection", || Talk::begin(outbound));
+    for (column, address) in [(1, outbound), (2, inbound), (1, inbound), (2, program)] {
+        wait::until("a keep-alive timer", || {
+            wait::holds(has_keepalive(column, address.port()), || format!("none in column {column} for {address}"))
+        });
+    }
+}

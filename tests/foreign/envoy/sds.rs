@@ -1,0 +1,146 @@
+//! The xDS protocol of the agent's SDS, with a client that can send what Envoy rarely does.
+
+use std::path::Path;
+
+use carrack_proto::envoy_secrets::{
+    DiscoveryRequest, DiscoveryResponse, Node, Status as ErrorDetail, Struct, Value,
+    secret_discovery_service_client::SecretDiscoveryServiceClient, value::Kind,
+};
+use carrack_tests::{cluster::Cluster, http::runtime, socket, wait};
+use tokio::{sync::mpsc, time::timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+use super::Mesh;
+
+const PARTNER: &str = "spiffe://partner.test";
+const VALIDATOR: &str = "envoy.tls.cert_validator.spiffe";
+
+struct Stream {
+    requests: mpsc::Sender<DiscoveryRequest>,
+    responses: Streaming<DiscoveryResponse>,
+}
+
+impl Stream {
+    fn open(path: &Path, first: DiscoveryRequest) -> Self {
+        let (requests, receiver) = mpsc::channel(4);
+        let responses = runtime().block_on(async {
+            let channel = socket::connect(path).await.expect("the agent listens");
+            SecretDiscoveryServiceClient::new(channel).stream_secrets(ReceiverStream::new(receiver)).await
+        });
+        let stream = Self { requests, responses: responses.expect("the caller has an identity").into_inner() };
+        stream.send(first);
+        stream
+    }
+
+    fn send(&self, request: DiscoveryRequest) {
+        self.requests.blocking_send(request).expect("the stream is open");
+    }
+
+    fn next(&mut self) -> Result<DiscoveryResponse, Status> {
+        let next = runtime().block_on(async { timeout(wait::PATIENCE, self.responses.message()).await });
+        next.expect("the agent responds").map(|response| response.expect("the stream is open"))
+    }
+}
+
+fn request(names: &[&str]) -> DiscoveryRequest {
+    DiscoveryRequest { resource_names: names.iter().map(|name| (*name).into()).collect(), ..Default::default() }
+}
+
+/// The encoded secrets as text, in which names and PEM are readable.
+fn secrets(response: &DiscoveryResponse) -> Vec<String> {
+    response.resources.iter().map(|secret| String::from_utf8_lossy(&secret.value).into_owned()).collect()
+}
+
+/// Federates with `partner.test`, waits until the agent knows, and returns a line of the PEM of the partner's root.
+fn federate(mesh: &Mesh) -> String {
+    let root = Cluster::form(1).carrack(&["ca", "roots", "--pem"]).expect_output();
+    mesh.run(&["bundle", "set", "partner.test", &mesh.write("partner.pem", &root)]);
+    // The last full line is part of the signature.
+    let line = root.lines().rfind(|line| line.len() == 64).expect("the PEM has full lines").to_owned();
+    let mut stream = Stream::open(&mesh.socket, request(&[PARTNER]));
+    while !secrets(&stream.next().expect("a response"))[0].contains(&line) {}
+    line
+}
+
+#[test]
+fn a_new_stream_gets_a_response_despite_an_old_nonce() {
+    let mesh = Mesh::form();
+    for old in ["1", "7", "from-another-server"] {
+        let first = DiscoveryRequest { version_info: old.into(), response_nonce: old.into(), ..request(&["default"]) };
+        let mut stream = Stream::open(&mesh.socket, first);
+        let response = stream.next().expect("a response");
+        assert!(secrets(&response)[0].contains("PRIVATE KEY") && response.version_info != old);
+
+        // An acknowledgement and a request with a stale nonce get no response, so the next response is for the third request.
+        stream.send(DiscoveryRequest { response_nonce: response.nonce.clone(), ..request(&["default"]) });
+        stream.send(DiscoveryRequest { response_nonce: "stale".into(), ..request(&["web"]) });
+        stream.send(DiscoveryRequest { response_nonce: response.nonce, ..request(&["ROOTCA"]) });
+        assert!(secrets(&stream.next().expect("a response"))[0].contains("ROOTCA"));
+    }
+}
+
+#[test]
+fn bundles_are_served_under_spires_names_and_an_unknown_name_blocks_no_other() {
+    let mesh = Mesh::form();
+    let partner_root = federate(&mesh);
+    let first = |request| Stream::open(&mesh.socket, request).next().map(|response| secrets(&response));
+    // For each secret: whether it has the partner's root, and whether it has the SPIFFE validator.
+    let shapes = |disable: Option<Kind>| {
+        let fields = [("disable_spiffe_cert_validation".into(), Value { kind: disable })].into();
+        let node = Some(Node { metadata: Some(Struct { fields }), ..Node::default() });
+        let names = request(&["ROOTCA", "db", PARTNER, "spiffe://unknown.test", "ALL"]);
+        let secrets = first(DiscoveryRequest { node, ..names }).expect("a response");
+        secrets.iter().map(|secret| (secret.contains(&partner_root), secret.contains(VALIDATOR))).collect::<Vec<_>>()
+    };
+    assert_eq!(shapes(None), [(false, false), (true, true), (false, true), (true, true)]);
+    assert_eq!(shapes(Some(Kind::BoolValue(false))), [(false, true), (true, true), (false, true), (true, true)]);
+    assert_eq!(
+        shapes(Some(Kind::StringValue("true".into()))),
+        [(false, false), (true, false), (false, true), (true, true)]
+    );
+
+    assert_eq!(first(request(&["db"])).expect_err("no name is known").code(), Code::InvalidArgument);
+    let everything = first(request(&[])).expect("a response");
+    let [_own, partner, api, web] = &everything[..] else { panic!("{} secrets", everything.len()) };
+    assert!(partner.contains(PARTNER) && api.contains("/svc/api") && web.contains("/svc/web"));
+}
+
+#[test]
+fn a_rejected_response_is_sent_again_without_federated_bundles() {
+    let mesh = Mesh::form();
+    let partner_root = federate(&mesh);
+    let mut stream = Stream::open(&mesh.socket, request(&["ALL"]));
+    let rejection = |response: &DiscoveryResponse| DiscoveryRequest {
+        response_nonce: response.nonce.clone(),
+        error_detail: Some(ErrorDetail { code: 3, message: "this message names no trust domain".into() }),
+        ..request(&["ALL"])
+    };
+    let full = stream.next().expect("a response");
+    assert!(secrets(&full)[0].contains(&partner_root));
+    stream.send(rejection(&full));
+    let reduced = stream.next().expect("a response");
+    assert!(secrets(&reduced)[0].contains("CERTIFICATE") && !secrets(&reduced)[0].contains(&partner_root));
+
+    // A second rejection gets no response. The next change restores the partner.
+    stream.send(rejection(&reduced));
+    let file = mesh.directory.path().join("partner.pem").display().to_string();
+    mesh.run(&["bundle", "set", "third.test", &file]);
+    let restored = secrets(&stream.next().expect("a response"));
+    assert!(restored[0].contains("partner.test") && restored[0].contains("third.test"));
+}
+
+#[test]
+fn the_agent_warns_about_a_configuration_from_an_earlier_release() {
+    let mesh = Mesh::form();
+    federate(&mesh);
+    let subscribe = |metadata| {
+        let node = Some(Node { id: "web".into(), cluster: "web".into(), metadata });
+        Stream::open(&mesh.socket, DiscoveryRequest { node, ..request(&["ALL"]) }).next().expect("a response");
+    };
+    let has_warned = || mesh.agent.log().contains("an earlier `carrack envoy bootstrap`");
+    subscribe(Some(Struct::default()));
+    assert!(!has_warned());
+    subscribe(None);
+    wait::until("the warning", || wait::holds(has_warned(), || mesh.agent.log()));
+}
