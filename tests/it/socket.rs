@@ -73,7 +73,8 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     wait::until("a new connection under the new root", || Talk::begin(outbound));
 
     manage(&["intention", "create", "--deny", "api", "web"]);
-    assert_eq!(talk.hear().as_deref(), Ok(""), "the open connection ends: {}", web.log());
+    let error = talk.hear().expect_err("the open connection is reset");
+    assert!(error.contains("reset"), "{error}: {}", web.log());
     assert!(web.log().contains("a client that was let in is denied now"), "{}", web.log());
     let counted = Http::new(metrics).send("GET", "/metrics", None).expect("an answer comes").body;
     assert!(counted.contains("carrack_proxy_bytes_total{direction=\"in\""), "{counted}");

@@ -1,5 +1,7 @@
 //! The network port: where connections come from and go to, before TLS. Real servers use TCP, the simulator its own network.
 
+pub mod relay;
+
 use std::{io, net::SocketAddr};
 
 use carrack_raft::ports::BoxedStream;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
 use carrack_host::config::agent::path_of_socket;
-use carrack_roles::proxy::{Upstream, has_port};
+use carrack_roles::proxy::{Upstream, UpstreamTarget, has_port};
 use clap::Args;
 
 use super::{
@@ -26,7 +26,8 @@ pub struct PlaceArgs {
     /// The program behind it, which is reached in plain text
     #[arg(long, value_name = "HOST:PORT", value_parser = host_with_port)]
     pub to: Option<String>,
-    /// Another service: programs of this host reach it at LISTEN, and its proxy answers at REMOTE; may be given several times
+    /// Another service, by name or full SPIFFE ID. Local programs connect to LISTEN, and the proxy balances across REMOTE, which is HOST:PORT or a
+    /// comma-separated list; may be given several times
     #[arg(long = "upstream", value_name = "SERVICE=LISTEN@REMOTE")]
     pub upstreams: Vec<UpstreamArg>,
     /// The agent's socket (listen.socket); default: SPIFFE_ENDPOINT_SOCKET, else /run/carrack/agent.sock
@@ -37,7 +38,8 @@ pub struct PlaceArgs {
 /// An upstream as the user typed it, before its service is resolved to a namespace.
 #[derive(Clone, Debug)]
 pub struct UpstreamArg {
-    service: ServiceArg,
+    /// `None` for a full SPIFFE ID.
+    service: Option<ServiceArg>,
     upstream: Upstream,
 }
 
@@ -45,9 +47,13 @@ impl FromStr for UpstreamArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let upstream = text.parse()?;
-        let service = text.split_once('=').map_or(text, |(service, _)| service);
-        Ok(Self { service: service.parse::<ServiceArg>().map_err(|error| error.to_string())?, upstream })
+        let upstream: Upstream = text.parse()?;
+        let typed = text.split_once('=').map_or(text, |(service, _)| service);
+        let service = match upstream.target {
+            UpstreamTarget::Service(_) => Some(typed.parse::<ServiceArg>().map_err(|error| error.to_string())?),
+            UpstreamTarget::Id(_) => None,
+        };
+        Ok(Self { service, upstream })
     }
 }
 
@@ -59,7 +65,11 @@ impl PlaceArgs {
     /// The upstreams with canonical service names.
     pub(super) fn resolve_upstreams(&self, selection: &NamespaceSelection) -> Result<Vec<Upstream>, CliError> {
         let resolve = |typed: &UpstreamArg| {
-            Ok(Upstream { service: typed.service.resolve_in(selection)?, ..typed.upstream.clone() })
+            let mut upstream = typed.upstream.clone();
+            if let Some(service) = &typed.service {
+                upstream.target = UpstreamTarget::Service(service.resolve_in(selection)?);
+            }
+            Ok(upstream)
         };
         self.upstreams.iter().map(resolve).collect()
     }
@@ -75,7 +85,8 @@ impl PlaceArgs {
         if *selection != NamespaceSelection::Unnamed || namespace == DEFAULT_NAMESPACE {
             return;
         }
-        for name in self.upstreams.iter().map(|typed| &typed.service).filter(|name| name.namespace().is_none()) {
+        let names = self.upstreams.iter().filter_map(|typed| typed.service.as_ref());
+        for name in names.filter(|name| name.namespace().is_none()) {
             output.note(&format!(
                 "the upstream `{name}` means default/{name}, although {service} is in `{namespace}`; write {namespace}/{name} for the \
                  service in that namespace, or default/{name} to silence this note"

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io::Write, net::SocketAddr};
 
 use carrack_authority::spiffe::Name;
-use carrack_roles::proxy::ProxyOptions;
+use carrack_roles::proxy::{ProxyOptions, UpstreamTarget};
 use clap::Args;
 
 use super::{
@@ -85,13 +85,11 @@ fn announce_proxy(
         writeln!(output, "{listen} => {to}")?;
     }
     for upstream in &options.upstreams {
-        writeln!(
-            output,
-            "{} => {} at {}",
-            upstream.listen,
-            spelling.format(upstream.service.as_str()),
-            upstream.remote
-        )?;
+        let target = match &upstream.target {
+            UpstreamTarget::Service(name) => spelling.format(name.as_str()).to_string(),
+            UpstreamTarget::Id(id) => id.to_string(),
+        };
+        writeln!(output, "{} => {target} at {}", upstream.listen, upstream.remotes.join(", "))?;
     }
     output.flush()
 }

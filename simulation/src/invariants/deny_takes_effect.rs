@@ -61,6 +61,7 @@ impl Invariant for DenyTakesEffect {
             Told::Authorized { host, question, is_allowed, reason, asked_at, .. } => {
                 self.judge_decision(scene, host, question, (*is_allowed, reason), *asked_at);
             }
+            Told::UpstreamReached { host, serial, sent_at, .. } => self.judge_upstream(scene, host, serial, *sent_at),
             Told::Served { agent, what, token, asked_at, .. } => {
                 let agent = &scene.shared.agents[agent];
                 if *asked_at >= agent.woke_at() && !agent.has_heard_since_it_woke() {
@@ -106,6 +107,21 @@ impl DenyTakesEffect {
             "{host} answered {is_allowed} ({reason}) to {question:?}, which was asked at {asked_at}; {server} had it otherwise all the time since {from}"
         );
         scene.shared.violate(name, text);
+    }
+
+    fn judge_upstream(&self, scene: &Scene<'_>, host: &str, serial: &Serial, sent_at: u64) {
+        // Unlike its agent, a proxy keeps working with its last revocations until the agent has reached a server again.
+        if scene.shared.agents[host].connection().is_none_or(|connection| sent_at < connection.since) {
+            return;
+        }
+        let Some((server, from)) = basis(scene, host, sent_at) else { return };
+        let soon = scene.shared.clock.now().plus(NEARLY_ENDED);
+        if !self.is_possible(&server, from, |known| known.revoked.get(serial).is_none_or(|until| *until <= soon)) {
+            let text = format!(
+                "the proxy of {host} relayed data at {sent_at} to the leaf {serial}, which {server} had revoked before {from}"
+            );
+            scene.shared.violate(NAME, text);
+        }
     }
 
     fn judge_token(&self, scene: &Scene<'_>, agent: &AgentHost, what: &str, token: &AccessorId, asked_at: u64) {

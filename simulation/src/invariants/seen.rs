@@ -147,6 +147,17 @@ pub enum Told {
         /// When it was asked.
         asked_at: u64,
     },
+    /// A proxy relayed data to an upstream.
+    UpstreamReached {
+        /// The number of the agent's datacenter.
+        datacenter: usize,
+        /// The host of the proxy and its agent.
+        host: String,
+        /// The serial number of the upstream's certificate.
+        serial: Serial,
+        /// When the data was sent, minus the time that a proxy may take to react to its agent.
+        sent_at: u64,
+    },
     /// A blocking query about the intentions of a destination came back.
     Woken {
         /// The number of the server's datacenter.
@@ -203,6 +214,7 @@ impl Told {
             | Self::LeafOfAgent { datacenter, .. }
             | Self::Served { datacenter, .. }
             | Self::Authorized { datacenter, .. }
+            | Self::UpstreamReached { datacenter, .. }
             | Self::Woken { datacenter, .. }
             | Self::LoggedIn { datacenter, .. }
             | Self::HaltAcknowledged { datacenter, .. }

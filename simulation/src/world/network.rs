@@ -5,7 +5,10 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
-use carrack_host::network::{Listen, Network};
+use carrack_host::network::{
+    Listen, Network,
+    relay::{BoxedRelayStream, RelayListener, RelayNetwork},
+};
 use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use turmoil::net::{TcpListener, TcpStream};
@@ -36,6 +39,43 @@ impl Listen for Port {
         async {
             let (stream, address) = self.0.accept().await?;
             Ok((Box::new(stream) as BoxedStream, address))
+        }
+        .boxed()
+    }
+}
+
+/// The same network for proxies. Turmoil has neither `SO_LINGER` nor keep-alive.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SimulatedRelayNetwork;
+
+impl RelayNetwork for SimulatedRelayNetwork {
+    fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn RelayListener>>> {
+        let listening = SimulatedNetwork.listen(address);
+        async move { Ok(Box::new(RelayPort(listening.await?)) as Box<dyn RelayListener>) }.boxed()
+    }
+
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
+        async move {
+            let (host, port) = parts.ok_or(io::ErrorKind::InvalidInput)?;
+            Ok(vec![SocketAddr::new(turmoil::lookup(host), port)])
+        }
+        .boxed()
+    }
+
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<BoxedRelayStream>> {
+        let connecting = SimulatedNetwork.connect(&address.to_string());
+        async move { Ok(Box::new(connecting.await?) as BoxedRelayStream) }.boxed()
+    }
+}
+
+struct RelayPort(Box<dyn Listen>);
+
+impl RelayListener for RelayPort {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedRelayStream, SocketAddr)>> {
+        async {
+            let (stream, address) = self.0.accept().await?;
+            Ok((Box::new(stream) as BoxedRelayStream, address))
         }
         .boxed()
     }

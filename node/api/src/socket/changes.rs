@@ -1,14 +1,21 @@
-//! When a proxy has to ask again about the connections that it holds open.
+//! The streams of `carrack proxy`: when to authorize open connections again, and the bundles and revocations for verifying peers.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use async_stream::try_stream;
-use carrack_authority::spiffe::Name;
-use carrack_proto::socket::{Change, ChangesRequest, connections_server};
+use bytes::Bytes;
+use carrack_authority::{key::Der, spiffe::Name};
+use carrack_proto::socket::{Change, ChangesRequest, Trust, WatchTrustRequest, connections_server};
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::{caller_of, identities::Identities};
 use crate::rpcs::{Answers, rpcs};
+
+/// How long a server may take to send the revoked leaves.
+const REVOCATIONS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause before an open stream tries again to read the agent's state.
+const RETRY: Duration = Duration::from_millis(500);
 
 pub(super) struct Connections(Arc<Identities>);
 
@@ -20,10 +27,12 @@ impl Connections {
 
 impl connections_server::Connections for Connections {
     type ChangesStream = Answers<Change>;
+    type WatchTrustStream = Answers<Trust>;
 
     rpcs! {
         Connections:
         changes(ChangesRequest) -> Answers<Change>;
+        watch_trust(WatchTrustRequest) -> Answers<Trust>;
     }
 }
 
@@ -46,4 +55,46 @@ impl Connections {
             }
         })))
     }
+
+    /// The caller's identity is checked only at the start: a proxy whose token is deleted still holds a certificate, and must keep
+    /// receiving revocations.
+    async fn watch_trust(&self, request: Request<WatchTrustRequest>) -> Result<Response<Answers<Trust>>, Status> {
+        let identities = self.0.clone();
+        identities.rights(&caller_of(&request)?).await?;
+        Ok(Response::new(Box::pin(try_stream! {
+            let mut sent = None;
+            loop {
+                let change = identities.edge.followed.next_trust_change();
+                let trust = current_trust(&identities).await;
+                if trust.is_err() && sent.is_some() {
+                    // The agent was suspended or has lost its servers, and reports that itself. The proxy keeps the last message.
+                    sleep(RETRY).await;
+                    continue;
+                }
+                let trust = trust?;
+                if sent.as_ref() != Some(&trust) {
+                    yield sent.insert(trust).clone();
+                }
+                change.await;
+            }
+        })))
+    }
+}
+
+async fn current_trust(identities: &Identities) -> Result<Trust, Status> {
+    let followed = &identities.edge.followed;
+    let revoked = followed.revoked(Instant::now() + REVOCATIONS_TIMEOUT).await;
+    let revoked = revoked.map_err(|error| Status::unavailable(error.to_string()))?;
+    let roots = identities.roots().await?;
+    let held = followed.bundle().ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
+    let own = (roots.trust_domain(), roots.anchors().into_iter().cloned().collect());
+    let federated = roots.federated_anchors().map(|(trust_domain, roots)| (trust_domain.to_string(), roots));
+    let bundle = |(trust_domain, roots): (String, Vec<Der>)| {
+        (format!("spiffe://{trust_domain}"), roots.iter().flat_map(Der::as_bytes).copied().collect())
+    };
+    Ok(Trust {
+        bundles: federated.chain([own]).map(bundle).collect(),
+        revoked_serials: revoked.iter().map(|serial| Bytes::copy_from_slice(&serial.0)).collect(),
+        revoked_issuers: held.told.revoked_issuers.all().map(|it| Bytes::copy_from_slice(&it.issuer.0)).collect(),
+    })
 }

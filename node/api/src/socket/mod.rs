@@ -26,7 +26,7 @@ use carrack_proto::{
 use tokio::sync::watch;
 use tonic::{Request, Status, service::Routes};
 
-pub use self::secrets::ROOTS_BY_DOMAIN;
+pub use self::secrets::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
 use self::{
     authorization::Authorization,
     callers::{CallerProof, Callers, NoIdentity},

@@ -1,21 +1,23 @@
-//! The mesh's own connections for a proxy: mutual TLS 1.3 with the leaf and the roots of the moment, which change under a running proxy.
+//! The mutual TLS 1.3 connections of a proxy. The certificate, the trust bundles and the revocations change while the proxy runs, and open
+//! connections are verified again when they do.
+
+mod trust;
 
 use std::{io, sync::Arc};
 
-use arc_swap::ArcSwapOption;
 use carrack_authority::{
     key::Der,
-    spiffe::{Name, SpiffeId, SpiffePath, TrustDomain},
+    spiffe::{Name, SpiffePath, SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::chain::Usage,
 };
+use futures::future::BoxFuture;
 use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    time::timeout,
-};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio::{sync::watch, time::timeout};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use self::trust::Trust;
+pub use self::trust::{MeshPeer, TrustUpdate};
 use super::{
     HANDSHAKE_TIMEOUT,
     client::{any_name, timed_out},
@@ -24,120 +26,153 @@ use super::{
     identity::{IdentityError, ServerIdentity},
     peer::PeerRefusal,
     rule::{Admits, PeerSide},
-    workload::MeshPeers,
 };
-use crate::keys::server_keys::ServerCredential;
+use crate::{
+    keys::server_keys::ServerCredential,
+    network::relay::{BoxedRelayStream, RelayStream},
+};
 
-/// The roots of the moment, and whom they must vouch for.
-#[derive(Debug, Default)]
-struct LivePeers {
-    roots: Arc<ArcSwapOption<MeshPeers>>,
-    /// The only service that is let in; `None`: any.
-    expected: Option<Name>,
+/// The identity that the other end must present.
+#[derive(Clone, Debug)]
+pub enum ExpectedPeer {
+    /// A service of the own trust domain, in any datacenter.
+    Service(Name),
+    /// Exactly this SPIFFE ID.
+    Id(SpiffeUri),
 }
 
-impl Admits for LivePeers {
-    fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal> {
-        let refused = |reason: String| PeerRefusal::Leaf { reason };
-        let roots = self.roots.load();
-        let roots = roots.as_ref().ok_or_else(|| refused("no roots are known yet".into()))?;
-        let usage = if side == PeerSide::Server { Usage::Server } else { Usage::Client };
-        let verified = roots.verified(presented, now, usage).map_err(|error| refused(error.to_string()))?;
-        match (&self.expected, &verified.id.path) {
-            (None, _) => Ok(()),
-            (Some(expected), SpiffePath::Service { service, .. }) if service == expected => Ok(()),
-            (Some(expected), _) => {
-                Err(refused(format!("the service {expected} was expected, and this is {}", verified.id)))
-            }
+impl ExpectedPeer {
+    fn check(&self, id: &SpiffeUri, trust: &Trust) -> Result<(), String> {
+        match self {
+            Self::Id(expected) if expected == id => Ok(()),
+            Self::Id(expected) => Err(format!("{expected} was expected, and this is {id}")),
+            Self::Service(expected) => match id.to_spiffe_id().filter(|_| trust.is_own(id)).map(|id| id.path) {
+                Some(SpiffePath::Service { service, .. }) if service == *expected => Ok(()),
+                _ => Err(format!("the service {expected} was expected, and this is {id}")),
+            },
         }
     }
 }
 
-/// The reason of our own rule, where that is why a handshake has failed.
+/// Verifies the peer of a handshake against the current trust.
+#[derive(Debug)]
+struct MeshVerifier {
+    trust: watch::Receiver<Trust>,
+    /// `None` accepts any identity.
+    expected: Option<ExpectedPeer>,
+}
+
+impl Admits for MeshVerifier {
+    fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal> {
+        let usage = if side == PeerSide::Server { Usage::Server } else { Usage::Client };
+        let trust = self.trust.borrow();
+        let verified = MeshPeer::read(chain(presented), usage, trust.generation()).and_then(|peer| {
+            trust.verify(&peer, now)?;
+            self.expected.as_ref().map_or(Ok(()), |expected| expected.check(&peer.id, &trust))
+        });
+        verified.map_err(|reason| PeerRefusal::Leaf { reason })
+    }
+}
+
+fn chain(presented: &[CertificateDer<'_>]) -> Vec<Der> {
+    presented.iter().map(|der| Der::from(&**der)).collect()
+}
+
+/// Replaces a handshake error by the verifier's reason, if the verifier caused it.
 fn plain(error: io::Error) -> io::Error {
-    PeerRefusal::inside(&error).map(ToString::to_string).map_or(error, io::Error::other)
+    match PeerRefusal::inside(&error) {
+        Some(PeerRefusal::Leaf { reason }) => io::Error::other(reason.clone()),
+        _ => error,
+    }
 }
 
-/// Who is at the other end of an accepted connection.
-#[derive(Clone, Debug)]
-pub struct MeshPeer {
-    /// The name in its leaf.
-    pub id: SpiffeId,
-    /// The last second of its leaf.
-    pub not_after: Timestamp,
-    /// What it has shown, the leaf first.
-    pub chain: Vec<Der>,
+impl RelayStream for TlsStream<BoxedRelayStream> {
+    fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
+        self.get_ref().0.wait_until_sent()
+    }
 }
 
-/// What one workload shows and trusts.
+/// Completes a handshake. `generation` was read before it began, so a change during the handshake causes another verification.
+async fn establish(
+    handshake: impl Future<Output = io::Result<impl Into<TlsStream<BoxedRelayStream>>>>,
+    usage: Usage,
+    generation: u64,
+) -> io::Result<(BoxedRelayStream, MeshPeer)> {
+    let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(plain)?.into();
+    let presented = chain(stream.get_ref().1.peer_certificates().unwrap_or_default());
+    let peer = MeshPeer::read(presented, usage, generation).map_err(io::Error::other)?;
+    Ok((Box::new(stream), peer))
+}
+
+/// The certificate that one workload presents, and the peers that it trusts.
 pub struct Mesh {
     shown: Arc<ServerIdentity>,
-    roots: Arc<ArcSwapOption<MeshPeers>>,
+    trust: watch::Sender<Trust>,
     clock: TlsClock,
     accepting: Arc<ServerConfig>,
 }
 
 /// Connects to one other service.
 #[derive(Clone)]
-pub struct MeshDialer(Arc<ClientConfig>);
+pub struct MeshDialer {
+    config: Arc<ClientConfig>,
+    trust: watch::Receiver<Trust>,
+}
 
 impl Mesh {
-    /// A workload without a leaf: handshakes fail until [`Self::take`].
+    /// Handshakes fail until both [`Self::set_identity`] and [`Self::update_trust`] were called.
     pub fn new(clock: TlsClock) -> Self {
-        let (shown, roots) = (Arc::new(ServerIdentity::default()), Arc::<ArcSwapOption<MeshPeers>>::default());
-        let anybody = Arc::new(LivePeers { roots: roots.clone(), expected: None });
+        let (shown, trust) = (Arc::new(ServerIdentity::default()), watch::Sender::new(Trust::default()));
+        let anybody = Arc::new(MeshVerifier { trust: trust.subscribe(), expected: None });
         let mut accepting = ServerConfig::clone(&mutual_server(shown.clone(), anybody, &clock));
         // What is spoken inside is between client and service.
         accepting.alpn_protocols.clear();
-        Self { shown, roots, clock, accepting: Arc::new(accepting) }
+        Self { shown, trust, clock, accepting: Arc::new(accepting) }
     }
 
-    /// The leaf and the roots from now on; open connections stay.
-    pub fn take(
-        &self,
-        credential: &ServerCredential,
-        roots: Vec<Der>,
-        trust_domain: TrustDomain,
-    ) -> Result<(), IdentityError> {
+    /// Sets the certificate for later handshakes, and the trust domain that it belongs to.
+    pub fn set_identity(&self, credential: &ServerCredential, trust_domain: TrustDomain) -> Result<(), IdentityError> {
         self.shown.show(credential)?;
-        self.roots.store(Some(Arc::new(MeshPeers { roots, trust_domain })));
+        self.trust.send_if_modified(|trust| trust.set_own(trust_domain));
         Ok(())
     }
 
-    /// Shakes hands with a client.
-    pub async fn accept<S>(
-        &self,
-        stream: S,
-    ) -> io::Result<(impl AsyncRead + AsyncWrite + Send + Unpin + use<S>, MeshPeer)>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin,
-    {
-        let accepting = TlsAcceptor::from(self.accepting.clone()).accept(stream);
-        let stream = timeout(HANDSHAKE_TIMEOUT, accepting).await.map_err(timed_out)?.map_err(plain)?;
-        let presented = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        let roots = self.roots.load_full().ok_or_else(|| io::Error::other("no roots are known yet"))?;
-        let verified = roots.verified(&presented, self.clock.now(), Usage::Client).map_err(io::Error::other)?;
-        let not_after = verified.presented.first().map(|leaf| leaf.not_after).unwrap_or_default();
-        let chain = presented.iter().map(|der| Der::from(&**der)).collect();
-        Ok((stream, MeshPeer { id: verified.id, not_after, chain }))
+    /// Replaces the bundles, and adds the revocations.
+    pub fn update_trust(&self, update: TrustUpdate) {
+        self.trust.send_modify(|trust| trust.update(update));
     }
 
-    /// What connects to a service, and to nobody else.
-    pub fn dialer(&self, service: Name) -> MeshDialer {
-        let expected = Arc::new(LivePeers { roots: self.roots.clone(), expected: Some(service) });
-        let mut config = ClientConfig::clone(&mutual_client(self.shown.clone(), expected, &self.clock));
+    /// Completes the handshake with a client of the own or of a federated trust domain.
+    pub async fn accept(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
+        let generation = self.trust.borrow().generation();
+        establish(TlsAcceptor::from(self.accepting.clone()).accept(stream), Usage::Client, generation).await
+    }
+
+    /// Creates a dialer that accepts only `expected`.
+    pub fn dialer(&self, expected: ExpectedPeer) -> MeshDialer {
+        let verifier = Arc::new(MeshVerifier { trust: self.trust.subscribe(), expected: Some(expected) });
+        let mut config = ClientConfig::clone(&mutual_client(self.shown.clone(), verifier, &self.clock));
         config.alpn_protocols.clear();
-        MeshDialer(Arc::new(config))
+        MeshDialer { config: Arc::new(config), trust: self.trust.subscribe() }
+    }
+
+    /// Waits until the peer of an open connection is no longer trusted, and returns the reason.
+    pub async fn wait_until_distrusted(&self, peer: &MeshPeer) -> String {
+        let (mut changes, mut verified_at) = (self.trust.subscribe(), peer.generation());
+        loop {
+            if let Err(reason) = changes.borrow_and_update().verify_again(peer, &mut verified_at, self.clock.now()) {
+                return reason;
+            }
+            // Cannot fail, because `self` holds the sender.
+            let _ = changes.changed().await;
+        }
     }
 }
 
 impl MeshDialer {
-    /// Shakes hands with the service at the other end.
-    pub async fn connect<S>(&self, stream: S) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<S>>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin,
-    {
-        let connecting = TlsConnector::from(self.0.clone()).connect(any_name(), stream);
-        timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(plain)
+    /// Completes the handshake with a server. A server that fails verification does not receive the client's certificate.
+    pub async fn connect(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
+        let generation = self.trust.borrow().generation();
+        establish(TlsConnector::from(self.config.clone()).connect(any_name(), stream), Usage::Server, generation).await
     }
 }

@@ -114,13 +114,13 @@ impl Workload {
 
 /// The rule of workloads: a leaf of the trust domain that leads to a root of the bundle.
 #[derive(Debug)]
-pub(super) struct MeshPeers {
-    pub(super) roots: Vec<Der>,
-    pub(super) trust_domain: TrustDomain,
+struct MeshPeers {
+    roots: Vec<Der>,
+    trust_domain: TrustDomain,
 }
 
 impl MeshPeers {
-    pub(super) fn verified(
+    fn verified(
         &self,
         presented: &[CertificateDer<'_>],
         now: Timestamp,

@@ -1,4 +1,4 @@
-//! What the proxy has from the agent of its host: its leaf and the roots as they change, and the decisions about its clients.
+//! What the proxy has from the agent of its host: its leaf as it changes, and the decisions about its clients.
 
 use std::{
     path::PathBuf,
@@ -44,7 +44,7 @@ pub const SERVICE: &str = "carrack.service";
 /// In the question about a connection that was decided on before: it is none more.
 pub const AGAIN: &str = "carrack.again";
 /// Before the agent is asked again after it has not answered.
-const RETRY: Duration = Duration::from_millis(500);
+pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// How long the agent may take to decide: longer than it asks its server.
 const DECIDED_WITHIN: Duration = Duration::from_secs(8);
 
@@ -95,7 +95,7 @@ impl Agent {
         }
     }
 
-    /// Follows leaf and roots. While the agent does not answer, the proxy continues with those that it has.
+    /// Watches the proxy's certificate. While the agent is unreachable, the proxy keeps using the last one.
     pub(super) async fn follow(&self) {
         let mut said = String::new();
         loop {
@@ -118,12 +118,15 @@ impl Agent {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn follow_once(&self, said: &mut String) -> Result<(), Status> {
+    /// Opens a new connection to the agent.
+    pub(super) async fn connect(&self) -> Result<Channel, Status> {
         let (path, sockets) = (self.socket.clone(), self.ports.sockets.clone());
         let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
-        let channel = channel.map_err(|error| Status::unavailable(chain_of(&error)))?;
-        let mut request = Request::new(X509svidRequest {});
-        request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
+        channel.map_err(|error| Status::unavailable(chain_of(&error)))
+    }
+
+    async fn follow_once(&self, said: &mut String) -> Result<(), Status> {
+        let (channel, request) = (self.connect().await?, workload_request(X509svidRequest {}));
         let mut answers = SpiffeWorkloadApiClient::new(channel.clone()).fetch_x509svid(request).await?.into_inner();
         while let Some(answer) = answers.message().await? {
             self.take(answer.svids)?;
@@ -182,8 +185,7 @@ impl Agent {
         let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
         let chain_pem = encode_certificates(&certificates(&svid.x509_svid)?);
         let credential = ServerCredential { key: key(&svid)?, chain_pem };
-        let taken = self.mesh.take(&credential, certificates(&svid.bundle)?, id.trust_domain);
-        taken.map_err(|error| wrong(&error))?;
+        self.mesh.set_identity(&credential, id.trust_domain).map_err(|error| wrong(&error))?;
         self.service.send_if_modified(|known| known.replace(service.clone()) != Some(service));
         Ok(())
     }
@@ -219,10 +221,17 @@ impl Agent {
         Ok(ConnectionsClient::new(channel).changes(question).await?.into_inner())
     }
 
-    /// The time by which leaves end.
-    pub(super) fn now(&self) -> Timestamp {
-        self.ports.wall_clock.now()
+    /// Waits until the wall clock reaches `time`.
+    pub(super) async fn sleep_until(&self, time: Timestamp) {
+        sleep(time.since(self.ports.wall_clock.now())).await;
     }
+}
+
+/// Adds the metadata that the Workload API requires.
+pub(super) fn workload_request<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
+    request
 }
 
 fn service_of(id: &str) -> Option<Name> {
@@ -232,7 +241,7 @@ fn service_of(id: &str) -> Option<Name> {
     }
 }
 
-fn certificates(joined: &[u8]) -> Result<Vec<Der>, Status> {
+pub(super) fn certificates(joined: &[u8]) -> Result<Vec<Der>, Status> {
     der::split(joined).map_err(|error| Status::internal(error.to_string()))
 }
 

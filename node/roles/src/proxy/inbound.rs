@@ -13,26 +13,24 @@ use std::{
 use carrack_authority::{
     planted::{self, Bug},
     spiffe::Name,
-    time::Timestamp,
 };
 use carrack_host::{
     log,
-    network::{Listen, Network},
+    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
     tls::mesh::MeshPeer,
 };
-use carrack_raft::ports::BoxedStream;
 use tokio::{
-    io::copy_bidirectional_with_sizes,
     sync::{Semaphore, watch},
-    time::{Instant, sleep, sleep_until},
+    time::sleep,
 };
 
 use super::{
-    CONNECTIONS_MAX, COPY_BYTES,
+    CONNECTIONS_MAX,
     agent::SharedAgent,
-    connect,
+    endpoints::{Endpoints, Selection},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
+    relay::relay,
 };
 
 /// Before the agent is asked again after it has not answered, and after the system has refused to accept.
@@ -49,8 +47,8 @@ struct Open {
 pub(super) struct Inbound {
     agent: SharedAgent,
     service: Name,
-    network: Arc<dyn Network>,
     to: String,
+    program: Arc<Endpoints>,
     open: Mutex<BTreeMap<u64, Arc<Open>>>,
     numbers: AtomicU64,
     metrics: Arc<ProxyMetrics>,
@@ -72,11 +70,12 @@ impl Inbound {
     pub(super) fn new(
         agent: SharedAgent,
         service: Name,
-        network: Arc<dyn Network>,
+        network: Arc<dyn RelayNetwork>,
         to: String,
         metrics: Arc<ProxyMetrics>,
     ) -> Arc<Self> {
-        Arc::new(Self { agent, service, network, to, open: Mutex::default(), numbers: AtomicU64::new(0), metrics })
+        let program = Endpoints::new(network, std::slice::from_ref(&to), Selection::First);
+        Arc::new(Self { agent, service, to, program, open: Mutex::default(), numbers: AtomicU64::new(0), metrics })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Open>>> {
@@ -84,11 +83,11 @@ impl Inbound {
     }
 
     /// Serves clients until it is dropped.
-    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn Listen>) {
+    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
         tokio::join!(self.accept(listener), self.ask_again());
     }
 
-    async fn accept(self: &Arc<Self>, mut listener: Box<dyn Listen>) {
+    async fn accept(self: &Arc<Self>, mut listener: Box<dyn RelayListener>) {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             // While there is none, clients wait in the listener's backlog.
@@ -111,7 +110,7 @@ impl Inbound {
         }
     }
 
-    async fn serve(&self, stream: BoxedStream) -> io::Result<()> {
+    async fn serve(&self, stream: BoxedRelayStream) -> io::Result<()> {
         let accepted = self.agent.mesh().accept(stream).await;
         let (mut client, peer) = accepted.inspect_err(|_| self.metrics.count(Direction::In, "", Outcome::Refused))?;
         let name = peer.id.to_string();
@@ -137,30 +136,28 @@ impl Inbound {
                 return Ok(());
             }
         }
-        let program = connect(&*self.network, &self.to).await.inspect_err(|error| {
+        let program = self.program.connect(|stream| std::future::ready(Ok(stream))).await.inspect_err(|error| {
             log::warn!(to = self.to, %error, "the program behind this proxy does not answer");
         })?;
         let mut program = Metered::new(program, self.metrics.bytes(Direction::In, &name));
         let mut ended = open.ended.subscribe();
         let _open = self.metrics.opened(Direction::In, &name);
-        tokio::select! {
-            copied = copy_bidirectional_with_sizes(&mut client, &mut program, COPY_BYTES, COPY_BYTES) => {
-                copied?;
-            }
+        let reason = tokio::select! {
+            // A denial that arrived while the proxy was connecting must be seen before the first byte is relayed.
+            biased;
             // Its sender is here.
-            Ok(why) = ended.wait_for(|why| !why.is_empty()) => {
-                log::info!(client = name, reason = *why, "a client that was let in is denied now");
-                self.metrics.count(Direction::In, &name, Outcome::Ended);
-            }
-            () = self.until(open.peer.not_after) => {
+            Ok(why) = ended.wait_for(|why| !why.is_empty()) => why.clone(),
+            // The agent does not verify a partner's leaf that comes without intermediates, so the proxy checks the bundle itself.
+            why = self.agent.mesh().wait_until_distrusted(&open.peer) => why,
+            () = self.agent.sleep_until(open.peer.not_after) => {
                 log::info!(client = name, "a client's leaf has ended: it connects again with the one that it has now");
+                return Ok(());
             }
-        }
+            relayed = relay(&mut *client, &mut program) => return relayed,
+        };
+        log::info!(client = name, reason, "a client that was let in is denied now");
+        self.metrics.count(Direction::In, &name, Outcome::Ended);
         Ok(())
-    }
-
-    async fn until(&self, end: Timestamp) {
-        sleep_until(Instant::now() + end.since(self.agent.now())).await;
     }
 
     /// Asks about every client again whenever the agent says that something has changed.

@@ -6,7 +6,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use carrack_raft::ports::BoxedStream;
+use carrack_host::network::relay::{BoxedRelayStream, RelayStream};
+use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -15,13 +16,13 @@ const UNTOLD_BYTES_MAX: u64 = 1 << 20;
 
 /// The connection to the program behind a proxy.
 pub(super) struct Metered {
-    stream: BoxedStream,
+    stream: BoxedRelayStream,
     bytes: Counter,
     untold: u64,
 }
 
 impl Metered {
-    pub(super) fn new(stream: BoxedStream, bytes: Counter) -> Self {
+    pub(super) fn new(stream: BoxedRelayStream, bytes: Counter) -> Self {
         Self { stream, bytes, untold: 0 }
     }
 
@@ -42,6 +43,12 @@ impl Metered {
 impl Drop for Metered {
     fn drop(&mut self) {
         self.tell();
+    }
+}
+
+impl RelayStream for Metered {
+    fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
+        self.stream.wait_until_sent()
     }
 }
 
@@ -81,6 +88,7 @@ impl AsyncWrite for Metered {
 
 #[cfg(test)]
 mod tests {
+    use carrack_raft::ports::BoxedStream;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
@@ -89,7 +97,7 @@ mod tests {
     async fn bytes_count_while_a_connection_is_open_and_when_it_is_ended() {
         let (near, mut far) = duplex(100);
         let bytes = Counter::default();
-        let mut metered = Metered::new(Box::new(near), bytes.clone());
+        let mut metered = Metered::new(Box::new(Box::new(near) as BoxedStream), bytes.clone());
         metered.write_all(b"hello").await.unwrap();
         far.write_all(b"you").await.unwrap();
         metered.read_exact(&mut [0; 3]).await.unwrap();

@@ -40,7 +40,7 @@ pub(super) enum Outcome {
     Denied,
     /// Nobody could decide.
     Undecided,
-    /// It was let in, and is denied since.
+    /// An open connection was reset, because the peer is now denied or no longer trusted.
     Ended,
     /// The handshake has failed.
     Refused,

@@ -1,73 +1,103 @@
-//! Other services, for the programs of this host: they connect in plain text, and the proxy shows their leaf to the service that was named, and to
-//! no other.
+//! The outbound side: local programs connect in plain text, and the proxy connects to an instance of the upstream by mutual TLS. It
+//! verifies the upstream's certificate before it sends any data, and resets the connection when that certificate is no longer valid.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use carrack_authority::planted::{self, Bug};
 use carrack_host::{
     log,
-    network::{Listen, Network},
-    tls::mesh::MeshDialer,
+    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
+    tls::mesh::{ExpectedPeer, MeshDialer},
 };
-use carrack_raft::ports::BoxedStream;
-use tokio::{io::copy_bidirectional_with_sizes, sync::Semaphore, time::sleep};
+use tokio::{sync::Semaphore, time::sleep};
 
 use super::{
-    CONNECTIONS_MAX, COPY_BYTES, Upstream, connect,
+    CONNECTIONS_MAX, Upstream, UpstreamTarget,
+    agent::SharedAgent,
+    endpoints::{Endpoints, Selection},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
+    relay::relay,
 };
 
 /// After the system has refused to accept.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves the programs of this host until it is dropped.
-pub(super) async fn run(
-    mut listener: Box<dyn Listen>,
-    network: Arc<dyn Network>,
-    upstream: Upstream,
+/// The listener of one upstream.
+pub(super) struct Outbound {
+    agent: SharedAgent,
+    /// For logs and metrics: the name of a service of the own trust domain, or a full SPIFFE ID.
+    name: String,
     dialer: MeshDialer,
+    endpoints: Arc<Endpoints>,
     metrics: Arc<ProxyMetrics>,
-) {
-    let (places, upstream) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(upstream));
-    loop {
-        // While there is none, programs wait in the listener's backlog.
-        let place = places.clone().acquire_owned().await;
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let (upstream, dialer, metrics) = (upstream.clone(), dialer.clone(), metrics.clone());
-                let network = network.clone();
-                tokio::spawn(async move {
-                    let _place = place;
-                    let name = upstream.service.to_string();
-                    if let Err(error) = serve(stream, &*network, &upstream, &dialer, &metrics).await {
-                        metrics.count(Direction::Out, &name, Outcome::Refused);
-                        log::warn!(service = name, remote = upstream.remote, %error, "a connection to a service has failed");
-                    }
-                });
-            }
-            Err(error) => {
-                log::warn!(%error, "a connection could not be accepted");
-                sleep(PAUSE).await;
+}
+
+impl Outbound {
+    pub(super) fn new(
+        agent: SharedAgent,
+        upstream: Upstream,
+        network: Arc<dyn RelayNetwork>,
+        metrics: Arc<ProxyMetrics>,
+    ) -> Arc<Self> {
+        let name = upstream.target.to_string();
+        let dialer = agent.mesh().dialer(match upstream.target {
+            UpstreamTarget::Service(service) => ExpectedPeer::Service(service),
+            UpstreamTarget::Id(id) => ExpectedPeer::Id(id),
+        });
+        let endpoints = Endpoints::new(network, &upstream.remotes, Selection::RoundRobin);
+        Arc::new(Self { agent, name, dialer, endpoints, metrics })
+    }
+
+    /// Serves the programs of this host until it is dropped.
+    pub(super) async fn run(self: Arc<Self>, mut listener: Box<dyn RelayListener>) {
+        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        loop {
+            // While there is none, programs wait in the listener's backlog.
+            let place = places.clone().acquire_owned().await;
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let outbound = self.clone();
+                    tokio::spawn(async move {
+                        let _place = place;
+                        outbound.serve(stream).await;
+                    });
+                }
+                Err(error) => {
+                    log::warn!(%error, "a connection could not be accepted");
+                    sleep(PAUSE).await;
+                }
             }
         }
     }
-}
 
-async fn serve(
-    program: BoxedStream,
-    network: &dyn Network,
-    upstream: &Upstream,
-    dialer: &MeshDialer,
-    metrics: &Arc<ProxyMetrics>,
-) -> io::Result<()> {
-    let name = upstream.service.to_string();
-    let mut service = dialer.connect(connect(network, &upstream.remote).await?).await?;
-    metrics.count(Direction::Out, &name, Outcome::Allowed);
-    let _open = metrics.opened(Direction::Out, &name);
-    let mut program = Metered::new(program, metrics.bytes(Direction::Out, &name));
-    // Either side may end as it likes.
-    if let Err(error) = copy_bidirectional_with_sizes(&mut program, &mut service, COPY_BYTES, COPY_BYTES).await {
-        log::debug!(service = name, %error, "a connection to a service has ended");
+    async fn serve(&self, program: BoxedRelayStream) {
+        let (name, metrics) = (self.name.as_str(), &self.metrics);
+        let (mut service, peer) = match self.endpoints.connect(|stream| self.dialer.connect(stream)).await {
+            Ok(connected) => connected,
+            Err(error) => {
+                metrics.count(Direction::Out, name, Outcome::Refused);
+                log::warn!(service = name, %error, "a connection to a service has failed");
+                return;
+            }
+        };
+        metrics.count(Direction::Out, name, Outcome::Allowed);
+        let _open = metrics.opened(Direction::Out, name);
+        let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
+        tokio::select! {
+            // A revocation that arrived during the handshake must be seen before the first byte is relayed.
+            biased;
+            reason = self.agent.mesh().wait_until_distrusted(&peer), if !planted::is(Bug::RevokedUpstreamStays) => {
+                log::warn!(service = name, reason, "resetting a connection because the upstream is no longer trusted");
+                metrics.count(Direction::Out, name, Outcome::Ended);
+            }
+            // An expired certificate cannot be revoked, so a connection must not outlive it.
+            () = self.agent.sleep_until(peer.not_after) => {
+                log::info!(service = name, "resetting a connection because the upstream's certificate has expired");
+            }
+            relayed = relay(&mut program, &mut *service) => if let Err(error) = relayed {
+                log::debug!(service = name, %error, "a connection to a service has ended");
+            }
+        }
     }
-    Ok(())
 }

@@ -5,6 +5,7 @@ mod leaves;
 pub(super) mod programs;
 mod proxies;
 mod rest;
+mod revoked_upstream;
 mod roots;
 mod tokens;
 

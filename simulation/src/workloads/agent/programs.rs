@@ -88,7 +88,7 @@ pub(super) async fn run(mut beside: Beside) {
 }
 
 /// The identity of the program that connects so.
-async fn ask(sockets: impl LocalSockets + 'static) -> Result<Vec<X509svid>, Status> {
+pub(super) async fn ask(sockets: impl LocalSockets + 'static) -> Result<Vec<X509svid>, Status> {
     let sockets = Arc::new(sockets);
     let channel = channel(move || sockets.connect(SOCKET.as_ref())).await?;
     let mut request = Request::new(X509svidRequest {});

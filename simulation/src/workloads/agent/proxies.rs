@@ -6,13 +6,13 @@ use std::{io, sync::Arc, time::Duration};
 use carrack_authority::spiffe::Name;
 use carrack_host::network::Network;
 use carrack_raft::ports::BoxedStream;
-use carrack_roles::proxy::{self, ProxyOptions, ProxyPorts, Upstream};
+use carrack_roles::proxy::{self, ProxyOptions, ProxyPorts, Upstream, UpstreamTarget};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
 };
 
-use super::{Beside, programs::programs};
+use super::{Beside, programs::programs, revoked_upstream};
 use crate::{
     invariants::{
         decision::Decisions,
@@ -22,7 +22,7 @@ use crate::{
     trace::Kind,
     world::{
         agent::{AgentHost, SOCKET},
-        network::SimulatedNetwork,
+        network::{SimulatedNetwork, SimulatedRelayNetwork},
         shared::Shared,
     },
 };
@@ -36,7 +36,7 @@ const UPSTREAM_PORT: u16 = 5400;
 /// How long an answer through two proxies may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 /// A proxy asks its agent again within this after something has changed: the agent may have to log it in anew.
-const ASKED_AGAIN_MICROS: u64 = 2_000_000;
+pub(super) const ASKED_AGAIN_MICROS: u64 = 2_000_000;
 
 /// Who talks to whom.
 struct Pair {
@@ -62,14 +62,19 @@ impl Pair {
         let remote = if self.other.host == agent.host { "127.0.0.1" } else { &self.other.host };
         let name = |text: &str| Name::parse("service", text).expect("the names of services are in the grammar");
         let upstream = Upstream {
-            service: name(&self.destination),
+            target: UpstreamTarget::Service(name(&self.destination)),
             listen: ([127, 0, 0, 1], UPSTREAM_PORT).into(),
-            remote: format!("{remote}:{MESH_PORT}"),
+            remotes: vec![format!("{remote}:{MESH_PORT}")],
+        };
+        let revoked = Upstream {
+            target: UpstreamTarget::Service(name(&self.source)),
+            listen: ([127, 0, 0, 1], revoked_upstream::LISTEN_PORT).into(),
+            remotes: vec![format!("127.0.0.1:{}", revoked_upstream::REMOTE_PORT)],
         };
         ProxyOptions {
             service: Some(name(&self.source)),
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), format!("127.0.0.1:{PROGRAM_PORT}"))),
-            upstreams: vec![upstream],
+            upstreams: vec![upstream, revoked],
             socket: SOCKET.into(),
             metrics: None,
         }
@@ -81,7 +86,7 @@ pub(super) async fn run(mut beside: Beside) {
     let Some(pair) = Pair::of(&shared, &agent) else { return };
     let ports = ProxyPorts {
         wall_clock: Arc::new(agent.clock.clone()),
-        network: Arc::new(SimulatedNetwork),
+        network: Arc::new(SimulatedRelayNetwork),
         sockets: Arc::new(agent.sockets.of_user(pair.user)),
     };
     let options = pair.options(&agent);
@@ -89,6 +94,7 @@ pub(super) async fn run(mut beside: Beside) {
         proxy::run(options, ports, Box::new(|_| ())).await.expect("nobody else listens there");
     });
     tokio::task::spawn_local(repeat());
+    tokio::task::spawn_local(revoked_upstream::run(Beside::new(&shared, &agent, "revoked upstream"), pair.user));
     while beside.goes_on().await {
         let connected = SimulatedNetwork.connect(&format!("127.0.0.1:{UPSTREAM_PORT}")).await;
         let Ok(mut connection) = connected else { continue };

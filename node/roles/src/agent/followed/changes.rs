@@ -40,4 +40,16 @@ impl Followed {
         bundle.mark_unchanged();
         DecisionChanges { topics, bundle }
     }
+
+    /// Subscribes to the bundle and the revoked leaves. The future completes at the first change after this call, or when the agent stops
+    /// following the revoked leaves.
+    pub fn next_trust_change(&self) -> impl Future<Output = ()> + use<> {
+        let (mut revoked, mut bundle) = (self.look_at(&Topic::Revoked, None), self.bundles());
+        async move {
+            tokio::select! {
+                _ = revoked.changed() => {}
+                _ = bundle.changed() => {}
+            }
+        }
+    }
 }

@@ -1,0 +1,179 @@
+//! The trust bundles and revocations against which a proxy verifies its peers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carrack_authority::{
+    id::{KeyId, Serial},
+    key::Der,
+    revocation::{REVOCATIONS_MAX, REVOKED_ISSUERS_MAX},
+    spiffe::{SpiffeUri, TrustDomain},
+    time::Timestamp,
+    x509::{
+        CertificateFacts,
+        chain::{ChainError, INTERMEDIATES_MAX, Usage, verify_path},
+        svid::{SvidError, verify_svid},
+    },
+};
+
+/// The most revoked serial numbers that a proxy remembers, which is the most that a secondary datacenter holds.
+const REMEMBERED_SERIALS_MAX: usize = 2 * REVOCATIONS_MAX;
+/// The most revoked issuers that a proxy remembers.
+const REMEMBERED_ISSUERS_MAX: usize = 2 * REVOKED_ISSUERS_MAX;
+
+/// The other end of a connection.
+#[derive(Clone, Debug)]
+pub struct MeshPeer {
+    /// The identity in its leaf.
+    pub id: SpiffeUri,
+    /// The last second of its leaf.
+    pub not_after: Timestamp,
+    /// The certificates that it presented, the leaf first.
+    pub chain: Vec<Der>,
+    serial: Serial,
+    usage: Usage,
+    generation: u64,
+}
+
+impl MeshPeer {
+    /// Parses a chain without verifying it.
+    pub(super) fn read(chain: Vec<Der>, usage: Usage, generation: u64) -> Result<Self, String> {
+        let leaf = chain.first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
+        let facts = CertificateFacts::read(leaf.as_bytes()).map_err(|error| error.to_string())?;
+        let [uri] = facts.uris.as_slice() else {
+            return Err(ChainError::UriCount { count: facts.uris.len() }.to_string());
+        };
+        let id = uri.parse().map_err(|error| ChainError::Name(error).to_string())?;
+        Ok(Self { id, not_after: facts.not_after, chain, serial: facts.serial, usage, generation })
+    }
+
+    /// The [`Trust::generation`] at the start of the handshake.
+    pub(super) const fn generation(&self) -> u64 {
+        self.generation
+    }
+}
+
+/// The agent's current view.
+#[derive(Clone, Debug, Default)]
+pub struct TrustUpdate {
+    /// The roots of the own trust domain and of each federated one.
+    pub bundles: BTreeMap<TrustDomain, Vec<Der>>,
+    /// The revoked leaves of the own trust domain.
+    pub revoked_serials: BTreeSet<Serial>,
+    /// The revoked issuers of the own trust domain.
+    pub revoked_issuers: BTreeSet<KeyId>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Trust {
+    own: Option<TrustDomain>,
+    current: TrustUpdate,
+    generation: u64,
+}
+
+impl Trust {
+    /// Increases whenever a certificate path may have become invalid. Revoking a leaf does not increase it, so a batch of revocations
+    /// costs no signature verification.
+    pub(super) const fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    pub(super) fn is_own(&self, id: &SpiffeUri) -> bool {
+        self.own.as_ref() == Some(id.trust_domain())
+    }
+
+    /// Returns whether the trust domain changed.
+    pub(super) fn set_own(&mut self, trust_domain: TrustDomain) -> bool {
+        let has_changed = self.own.as_ref() != Some(&trust_domain);
+        self.own = Some(trust_domain);
+        self.generation += u64::from(has_changed);
+        has_changed
+    }
+
+    pub(super) fn update(&mut self, update: TrustUpdate) {
+        let current = &mut self.current;
+        if current.bundles != update.bundles || !update.revoked_issuers.is_subset(&current.revoked_issuers) {
+            self.generation += 1;
+        }
+        current.bundles = update.bundles;
+        remember(&mut current.revoked_serials, update.revoked_serials, REMEMBERED_SERIALS_MAX);
+        remember(&mut current.revoked_issuers, update.revoked_issuers, REMEMBERED_ISSUERS_MAX);
+    }
+
+    /// Verifies a peer against the bundle of its own trust domain.
+    pub(super) fn verify(&self, peer: &MeshPeer, now: Timestamp) -> Result<(), String> {
+        self.check_serial(peer)?;
+        let roots = self.current.bundles.get(peer.id.trust_domain()).map_or(&[][..], Vec::as_slice);
+        let verified = if self.is_own(&peer.id) {
+            self.verify_own(peer, roots, now)
+        } else {
+            verify_svid(&peer.chain, |_| roots.to_vec(), now, peer.usage).map(drop).map_err(|error| error.to_string())
+        };
+        verified.map_err(|reason| format!("the certificate of {} is rejected: {reason}", peer.id))
+    }
+
+    /// Like [`Self::verify`], for a peer whose path was valid at the generation `verified_at`.
+    pub(super) fn verify_again(&self, peer: &MeshPeer, verified_at: &mut u64, now: Timestamp) -> Result<(), String> {
+        if std::mem::replace(verified_at, self.generation) == self.generation {
+            self.check_serial(peer)
+        } else {
+            self.verify(peer, now)
+        }
+    }
+
+    /// The agent checks clients for revocations when it authorizes them, so that it counts the denial under the client's identity.
+    fn checks_revocations_of(&self, peer: &MeshPeer) -> bool {
+        peer.usage == Usage::Server && self.is_own(&peer.id)
+    }
+
+    fn check_serial(&self, peer: &MeshPeer) -> Result<(), String> {
+        if self.checks_revocations_of(peer) && self.current.revoked_serials.contains(&peer.serial) {
+            return Err(format!("the certificate {} of {} is revoked", peer.serial, peer.id));
+        }
+        Ok(())
+    }
+
+    /// Requires a path that avoids every revoked issuer. The leaf's authority key identifier proves nothing, because the holder of a
+    /// stolen issuer key can write any value there.
+    fn verify_own(&self, peer: &MeshPeer, roots: &[Der], now: Timestamp) -> Result<(), String> {
+        let (leaf, above) = peer.chain.split_first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
+        let mut above: Vec<&[u8]> = above.iter().map(Der::as_bytes).collect();
+        let (revoked_issuers, mut revoked) = (&self.current.revoked_issuers, None);
+        // `verify_path` rejects a longer chain, and a path through a certificate that cannot be parsed.
+        if self.checks_revocations_of(peer) && !revoked_issuers.is_empty() && above.len() <= INTERMEDIATES_MAX {
+            above.retain(|der| {
+                let key = CertificateFacts::read(der).ok().map(|facts| facts.public_key.id);
+                let key = key.filter(|key| revoked_issuers.contains(key));
+                revoked = revoked.or(key);
+                key.is_none()
+            });
+        }
+        let roots: Vec<&[u8]> = roots.iter().map(Der::as_bytes).collect();
+        let verified = verify_path(leaf.as_bytes(), &above, &roots, now, peer.usage).map(drop);
+        verified
+            .map_err(|error| revoked.map_or_else(|| error.to_string(), |key| format!("its issuer {key} is revoked")))
+    }
+}
+
+/// A revocation is never undone, but an agent can report fewer of them after it restarts: it may be an older release, or follow a server
+/// that lags. Entries are therefore dropped only at the bound, and then only those that the agent no longer reports.
+fn remember<T: Ord>(known: &mut BTreeSet<T>, mut reported: BTreeSet<T>, count_max: usize) {
+    if known.union(&reported).count() > count_max {
+        known.clear();
+    }
+    known.append(&mut reported);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revocations_are_remembered_up_to_a_bound() {
+        let mut known = BTreeSet::from([1, 2]);
+        remember(&mut known, BTreeSet::from([3]), 3);
+        remember(&mut known, BTreeSet::new(), 3);
+        assert_eq!(known, BTreeSet::from([1, 2, 3]));
+        remember(&mut known, BTreeSet::from([3, 4]), 3);
+        assert_eq!(known, BTreeSet::from([3, 4]));
+    }
+}
