@@ -6,11 +6,14 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
     process::Child,
+    sync::Arc,
     thread,
     time::Duration,
 };
 
-use crate::command::Carrack;
+use rustls::{client::danger::ServerCertVerifier, crypto::aws_lc_rs::default_provider};
+
+use crate::{command::Carrack, tls, wait};
 
 /// How long an answer may take: a connection that is refused ends at once.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
@@ -39,6 +42,12 @@ impl Proxy {
     /// The process's id.
     pub fn process_id(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Waits until its log contains `text`.
+    #[track_caller]
+    pub fn wait_for_log(&self, text: &str) {
+        wait::until(text, || wait::holds(self.log().contains(text), || self.log()));
     }
 
     /// What it has printed.
@@ -76,6 +85,11 @@ fn repeat(mut stream: &TcpStream) {
     while lines.read_line(&mut line).is_ok_and(|read| read > 0) && stream.write_all(line.as_bytes()).is_ok() {
         line.clear();
     }
+}
+
+/// A verifier for test clients that accepts any server certificate.
+pub fn any_server_verifier() -> Arc<dyn ServerCertVerifier> {
+    tls::verifier(Arc::new(default_provider()), None)
 }
 
 /// A connection to the program, through whatever stands in between.

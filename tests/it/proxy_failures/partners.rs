@@ -1,0 +1,126 @@
+//! Clients and upstreams of a federated trust domain whose root signs leaves directly, as SPIRE does.
+
+use carrack_tests::http::Http;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose, SanType};
+use rustls::pki_types::PrivateKeyDer;
+use time::OffsetDateTime;
+
+use super::*;
+
+const BILLING: &str = "spiffe://partner.test/Billing/v1";
+const PARTNER_WEB: &str = "spiffe://partner.test/ns/default/dc/dc1/svc/web";
+const PARTNER_API: &str = "spiffe://partner.test/ns/default/dc/dc1/svc/api";
+
+struct PartnerCa(CertifiedIssuer<'static, KeyPair>);
+
+impl PartnerCa {
+    /// Generates a root, and makes it the only one in the host's bundle of `trust_domain`.
+    fn federate(host: &Host, trust_domain: &str) -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let root = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a root");
+        set_bundle(host, trust_domain, &root.pem());
+        Self(root)
+    }
+
+    fn issue(&self, id: &str) -> Credential {
+        self.issue_until(id, CertificateParams::default().not_after)
+    }
+
+    fn issue_until(&self, id: &str, not_after: OffsetDateTime) -> Credential {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        params.distinguished_name.push(DnType::OrganizationName, "workload");
+        params.subject_alt_names = vec![SanType::URI(id.try_into().expect("ASCII"))];
+        (params.is_ca, params.not_after) = (IsCa::ExplicitNoCa, not_after);
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let leaf = params.signed_by(&key, &self.0).expect("a leaf");
+        Credential { chain: vec![leaf.der().clone()], key: PrivateKeyDer::Pkcs8(key.serialize_der().into()) }
+    }
+}
+
+fn set_bundle(host: &Host, trust_domain: &str, text: &str) {
+    let file = host.directory.path().join("bundle");
+    std::fs::write(&file, text).expect("the bundle is saved");
+    host.cluster.carrack(&["bundle", "set", trust_domain, &file.display().to_string()]).expect_output();
+}
+
+#[test]
+fn a_partner_is_accepted_only_by_its_full_id_and_its_own_bundle() {
+    let host = Host::form();
+    let (partner, third) = (PartnerCa::federate(&host, "partner.test"), PartnerCa::federate(&host, "third.test"));
+    host.run(&format!("intention create --allow {BILLING} web"));
+    let (inbound, metrics) = (free_address(), free_address());
+    let mut line = format!("--listen {inbound} --to {} --listen-metrics {metrics}", repeating_program());
+    let upstreams = [
+        (BILLING, partner.issue(BILLING), true),
+        (PARTNER_WEB, partner.issue(PARTNER_WEB), true),
+        ("spiffe://ours.test/ns/default/dc/dc1/svc/web", host.credential("web"), true),
+        ("web", partner.issue(PARTNER_WEB), false),
+        ("web", partner.issue("spiffe://ours.test/ns/default/dc/dc1/svc/web"), false),
+        (PARTNER_WEB, host.credential("web"), false),
+        (BILLING, third.issue(BILLING), false),
+        (BILLING, partner.issue("spiffe://partner.test/billing/v1"), false),
+    ];
+    let upstreams = upstreams.map(|(target, credential, is_accepted)| {
+        let listen = free_address();
+        line.push_str(&format!(" --upstream {target}={listen}@{}", credential.serve("")));
+        (listen, is_accepted)
+    });
+    let web = host.proxy("web", &line);
+    wait::until("the partner's client to be allowed", || partner.issue(BILLING).reach(inbound));
+    for (index, (listen, is_accepted)) in upstreams.into_iter().enumerate() {
+        assert_eq!(greet(listen).is_ok(), is_accepted, "upstream {index}: {}", web.log());
+    }
+    // Our own `api` may reach `web`.
+    let own_api = "spiffe://ours.test/ns/default/dc/dc1/svc/api";
+    for client in [partner.issue(PARTNER_API), partner.issue(own_api), third.issue(BILLING)] {
+        assert!(client.reach(inbound).is_err(), "{:?}", client.facts(0).uris);
+    }
+    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("metrics").body;
+    for labels in [
+        format!(r#"direction="in",peer="{BILLING}",outcome="allowed""#),
+        format!(r#"direction="in",peer="{PARTNER_API}",outcome="denied""#),
+        format!(r#"direction="out",peer="{PARTNER_WEB}",outcome="allowed""#),
+    ] {
+        assert!(counted.contains(&labels), "{labels}: {counted}");
+    }
+}
+
+#[test]
+fn connections_with_a_partner_are_reset_when_its_root_is_withdrawn() {
+    let host = Host::form();
+    let withdrawals: [&dyn Fn(); 3] = [
+        &|| drop(PartnerCa::federate(&host, "partner.test")),
+        &|| set_bundle(&host, "partner.test", r#"{"keys": []}"#),
+        &|| drop(host.run("bundle delete partner.test")),
+    ];
+    for withdraw in withdrawals {
+        let billing = PartnerCa::federate(&host, "partner.test").issue(BILLING);
+        host.run(&format!("intention create --allow {BILLING} web"));
+        let (inbound, outbound, program, remote) =
+            (free_address(), free_address(), repeating_program(), billing.serve(""));
+        let _web =
+            host.proxy("web", &format!("--listen {inbound} --to {program} --upstream {BILLING}={outbound}@{remote}"));
+        let mut client = wait::until("the partner's client to be allowed", || billing.reach(inbound));
+        let (mut program, _) = greet(outbound).expect("the partner's server is trusted");
+        withdraw();
+        assert_reset(&mut client);
+        assert_reset(&mut program);
+        assert!(billing.reach(inbound).is_err() && greet(outbound).is_err());
+    }
+}
+
+#[test]
+fn a_connection_is_reset_when_the_upstreams_certificate_expires() {
+    let host = Host::form();
+    let (partner, listen) = (PartnerCa::federate(&host, "partner.test"), free_address());
+    let (api, mut open) = wait::until("a connection within the certificate's lifetime", || {
+        let now = std::time::UNIX_EPOCH.elapsed().expect("a time");
+        let remote = partner.issue_until(BILLING, OffsetDateTime::UNIX_EPOCH + now + Duration::from_secs(6)).serve("");
+        let api = host.proxy("api", &format!("--upstream {BILLING}={listen}@{remote}"));
+        Ok((api, greet(listen)?.0))
+    });
+    assert_reset(&mut open);
+    api.wait_for_log("the upstream's certificate has expired");
+}

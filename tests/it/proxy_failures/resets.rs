@@ -1,0 +1,102 @@
+//! A stream that was broken off ends with a reset, and a complete stream ends cleanly.
+
+use std::{net::Shutdown, thread};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::*;
+
+/// More than the socket buffers on the way can hold.
+const LARGE_BYTES: usize = 24 << 20;
+
+/// A program behind two proxies.
+struct Route {
+    program: TcpListener,
+    inbound: SocketAddr,
+    outbound: SocketAddr,
+    /// The client's proxy and the server's proxy.
+    proxies: [Proxy; 2],
+}
+
+impl Route {
+    fn start(host: &Host) -> Self {
+        let program = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let (inbound, outbound, to) = (free_address(), free_address(), program.local_addr().expect("an address"));
+        let api = host.proxy("api", &format!("--upstream web={outbound}@{inbound}"));
+        let web = host.proxy("web", &format!("--listen {inbound} --to {to}"));
+        Self { program, inbound, outbound, proxies: [api, web] }
+    }
+
+    fn accept(&self) -> TcpStream {
+        self.program.set_nonblocking(true).expect("a socket option");
+        let (stream, _) = wait::until("a connection", || self.program.accept().map_err(|error| error.to_string()));
+        stream.set_nonblocking(false).expect("a socket option");
+        stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout");
+        stream
+    }
+
+    /// Returns the client's end and the server's end of a connection that has carried data.
+    fn open(&self) -> [TcpStream; 2] {
+        let (mut client, mut server) = (connect(self.outbound), self.accept());
+        client.write_all(b"half").expect("the client writes");
+        server.read_exact(&mut [0; 4]).expect("the server reads");
+        [client, server]
+    }
+}
+
+#[test]
+fn resets_and_half_closes_are_passed_on_in_both_directions() {
+    let host = Host::form();
+    let route = Route::start(&host);
+    for side in [0, 1] {
+        let open = || {
+            let mut ends = route.open();
+            ends.rotate_left(side);
+            ends
+        };
+        // Closing a socket that has unread data sends a reset.
+        let [mut near, mut far] = open();
+        far.write_all(b"unread").expect("it writes");
+        near.peek(&mut [0]).expect("the data arrives");
+        near.write_all(b"error").expect("it writes");
+        drop(near);
+        far.read_exact(&mut [0; 5]).expect("the data before the reset arrives");
+        assert_reset(&mut far);
+
+        let [mut near, mut far] = open();
+        near.shutdown(Shutdown::Write).expect("it half-closes");
+        assert_eq!(far.read(&mut [0]).expect("a clean end"), 0);
+        let writer = thread::spawn(move || far.write_all(&vec![7; LARGE_BYTES]));
+        assert_eq!(near.read_to_end(&mut Vec::new()).expect("a clean end"), LARGE_BYTES);
+        writer.join().expect("no panic").expect("the other direction stayed open");
+    }
+}
+
+#[test]
+fn a_tls_stream_without_close_notify_is_delivered_and_then_reset() {
+    let host = Host::form();
+    let route = Route::start(&host);
+    let mut client = host.credential("api").connect(route.inbound);
+    let writer = thread::spawn(move || client.write_all(&vec![7; LARGE_BYTES]).and_then(|()| client.flush()));
+    let mut received = Vec::new();
+    let error = route.accept().read_to_end(&mut received).expect_err("the end is not clean");
+    assert_eq!((error.kind(), received.len()), (ErrorKind::ConnectionReset, LARGE_BYTES));
+    writer.join().expect("no panic").expect("the client wrote everything");
+}
+
+#[test]
+fn both_programs_see_a_reset_when_a_proxy_exits_or_denies() {
+    let host = Host::form();
+    for (side, signal) in [(0, Signal::KILL), (1, Signal::KILL), (0, Signal::TERM), (1, Signal::TERM)] {
+        let route = Route::start(&host);
+        let mut ends = route.open();
+        let process = i32::try_from(route.proxies[side].process_id()).ok().and_then(Pid::from_raw);
+        kill_process(process.expect("a process ID"), signal).expect("the proxy is our child");
+        ends.iter_mut().for_each(assert_reset);
+    }
+    let route = Route::start(&host);
+    let mut ends = route.open();
+    host.run("intention create --deny api web");
+    ends.iter_mut().for_each(assert_reset);
+    assert_reset(&mut connect(route.outbound));
+}

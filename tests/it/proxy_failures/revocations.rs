@@ -1,0 +1,81 @@
+//! A client-only proxy and an upstream that keeps using a revoked certificate.
+
+use super::*;
+
+#[test]
+fn a_revoked_upstream_is_disconnected_and_stays_rejected_while_the_agent_is_down() {
+    let mut host = Host::form();
+    let (stolen, unseen, good) = (host.credential("web"), host.credential("web"), host.credential("web").serve("good"));
+    let (to_stolen, to_unseen, to_any) = (free_address(), free_address(), free_address());
+    let (thief, other_thief) = (stolen.serve("stolen"), unseen.serve("unseen"));
+    let upstreams = format!(
+        "--upstream web={to_stolen}@{thief} --upstream web={to_unseen}@{other_thief} --upstream web={to_any}@{thief},{good}"
+    );
+    let api = host.proxy("api", &upstreams);
+    let (mut open, _) = greet(to_stolen).expect("the certificate is still valid");
+    for credential in [&unseen, &stolen] {
+        host.run(&format!("leaf revoke {}", credential.facts(0).serial));
+    }
+    assert_reset(&mut open);
+    api.wait_for_log(&format!("{} of spiffe://ours.test/ns/default/dc/dc1/svc/web is revoked", stolen.facts(0).serial));
+
+    let check = || {
+        for address in [to_stolen, to_unseen] {
+            greet(address).expect_err("the certificate is revoked");
+        }
+        for _ in 0..4 {
+            assert_eq!(greet(to_any).expect("another address is valid").1, "good");
+        }
+    };
+    check();
+    host.agent.kill();
+    api.wait_for_log("cannot receive trust bundles and revocations");
+    check();
+
+    // The proxy receives new revocations after the agent has restarted.
+    host.agent.start(None);
+    let (later, listen) = (host.credential("web"), free_address());
+    drop(api);
+    let _api = host.proxy("api", &format!("--upstream web={listen}@{},{thief}", later.serve("later")));
+    let (mut open, name) = greet(listen).expect("this certificate is valid");
+    assert_eq!(name, "later");
+    host.agent.kill();
+    host.run(&format!("leaf revoke {}", later.facts(0).serial));
+    host.agent.start(None);
+    assert_reset(&mut open);
+    greet(listen).expect_err("both certificates are revoked");
+}
+
+#[test]
+fn an_upstream_under_a_revoked_issuer_is_disconnected() {
+    let host = Host::form();
+    let (stolen, to_stolen, to_new, new) = (host.credential("web"), free_address(), free_address(), free_address());
+    let api =
+        host.proxy("api", &format!("--upstream web={to_stolen}@{} --upstream web={to_new}@{new}", stolen.serve("")));
+    let (mut open, _) = greet(to_stolen).expect("the issuer is still valid");
+    let issuer = stolen.facts(1).public_key.id;
+    host.run(&format!("ca revoke --issuer {issuer} --force"));
+    assert_reset(&mut open);
+    api.wait_for_log(&format!("its issuer {issuer} is revoked"));
+    greet(to_stolen).expect_err("the issuer is revoked");
+    host.cluster.wait_until_all_issue();
+    host.credential("web").serve_at(new, "new");
+    greet(to_new).expect("the next issuer is valid");
+}
+
+#[test]
+fn an_upstream_under_a_revoked_root_is_disconnected() {
+    let host = Host::form();
+    let (stolen, listen) = (host.credential("web"), free_address());
+    let _api = host.proxy("api", &format!("--upstream web={listen}@{}", stolen.serve("")));
+    let (mut open, _) = greet(listen).expect("the root is still valid");
+    host.run("ca rotate");
+    let former = wait::until("the rotation to finish", || {
+        let status = host.cluster.any().client().with_token(&host.cluster.token).read("/v1/carrack/ca?stale")?;
+        status["LastRotation"]["FormerRootID"].as_str().map(str::to_owned).ok_or_else(|| status.to_string())
+    });
+    greet(listen).expect("a retired root is still trusted");
+    host.run(&format!("ca revoke --root {former} --force"));
+    assert_reset(&mut open);
+    greet(listen).expect_err("the root has left the bundle");
+}
