@@ -135,8 +135,7 @@ impl Bound {
             tasks.spawn(serve_proxies(service, Port::Istio, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
-            let (shown, metrics) = (leaf.shown.clone(), metrics.clone());
-            let acceptor = Acceptor::public(Port::Bundle, shown, clock, Alpn::Http2OrHttp1, Limits::HTTP, metrics);
+            let acceptor = Acceptor::bundle_endpoint(leaf.shown.clone(), clock, metrics.clone());
             let accepted = accept(acceptor.within(share.clone()), listener, tasks);
             let router = http::router(&edge, http::Listener::Bundle);
             tasks.spawn(http::serve::serve(router, accepted, stopped.clone()));

@@ -1,7 +1,9 @@
 //! `carrack bundle`: what vouches for this trust domain, and for others.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use carrack_authority::x509::pem;
+use carrack_host::jwt::document;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -25,6 +27,9 @@ pub enum BundleCommand {
         /// The other trust domain
         #[arg(value_name = "TRUST_DOMAIN")]
         trust_domain: Option<String>,
+        /// Print only the root certificates, in PEM
+        #[arg(long)]
+        pem: bool,
     },
     /// List the other trust domains
     List,
@@ -33,7 +38,7 @@ pub enum BundleCommand {
         /// The other trust domain
         #[arg(value_name = "TRUST_DOMAIN")]
         trust_domain: String,
-        /// File with its bundle, as its own `bundle show` prints it
+        /// File with its bundle in SPIFFE's JSON format, or with its root certificates in PEM
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
@@ -59,7 +64,7 @@ pub struct FederateArgs {
     /// The server there has this SPIFFE id (https_spiffe); without it, a certificate of the web (https_web)
     #[arg(long, value_name = "ID")]
     pub spiffe_id: Option<String>,
-    /// File with its present bundle, by which that server is known the first time
+    /// File with its current bundle (JSON or PEM), which authenticates the first fetch
     #[arg(long, value_name = "FILE")]
     pub bundle: Option<PathBuf>,
 }
@@ -76,18 +81,20 @@ struct Entry {
     url: Option<String>,
     came_at: Option<String>,
     trouble: Option<String>,
+    #[serde(default)]
+    ignored: Vec<String>,
 }
 
 impl BundleCommand {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Show { trust_domain: None } => output.json(&client.read(OWN_ROUTE, &[]).await?),
-            Self::Show { trust_domain: Some(wanted) } => {
+            Self::Show { trust_domain: None, pem } => show(&client.read(OWN_ROUTE, &[]).await?, *pem, output),
+            Self::Show { trust_domain: Some(wanted), pem } => {
                 let answer = client.read(ROUTE, &[]).await?;
                 let mut all = answer.as_array().into_iter().flatten();
                 let found = all.find(|entry| entry["TrustDomain"] == wanted.as_str()).map(|entry| &entry["Bundle"]);
                 match found.filter(|bundle| !bundle.is_null()) {
-                    Some(bundle) => output.json(bundle),
+                    Some(bundle) => show(bundle, *pem, output),
                     None => Err(CliError::usage(
                         format!("no bundle of the trust domain `{wanted}` is here"),
                         "`carrack bundle list` shows those that are",
@@ -114,11 +121,11 @@ impl BundleCommand {
                 output.table(["Trust domain", "Roots", "JWT keys", "Came", "Asked for at", "Trouble"], rows)
             }
             Self::Set { trust_domain, file } => {
-                let body = json!({ "Bundle": files::public_text(file)? });
+                let body = json!({ "Bundle": read_file(file)? });
                 put(client, trust_domain, &body, output).await
             }
             Self::Federate(FederateArgs { trust_domain, url, spiffe_id, bundle }) => {
-                let bundle = bundle.as_deref().map(files::public_text).transpose()?;
+                let bundle = bundle.as_deref().map(read_file).transpose()?;
                 let body = json!({ "URL": url, "SpiffeID": spiffe_id, "Bundle": bundle });
                 put(client, trust_domain, &body, output).await
             }
@@ -133,6 +140,28 @@ impl BundleCommand {
     }
 }
 
+fn show(bundle: &Value, as_pem: bool, output: &mut Output<'_>) -> Result<(), CliError> {
+    if !as_pem {
+        return output.json(bundle);
+    }
+    let unusable = |why: String| CliError::Certificate { what: "the bundle".into(), why };
+    let roots = document::read(&bundle.to_string()).map_err(unusable)?.roots;
+    if roots.is_empty() {
+        return Err(unusable("it has no root certificates to print in PEM".into()));
+    }
+    output.text(&pem::encode_certificates(&roots))
+}
+
+/// PEM and DER are converted here, so that a private key is never sent and older servers accept the result.
+fn read_file(path: &Path) -> Result<String, CliError> {
+    let text = files::pem(path, pem::CERTIFICATE)?;
+    if !document::is_pem(&text) {
+        return files::check_public(path, &text).map(|()| text);
+    }
+    let converted = document::read_supplied(&text).and_then(|bundle| bundle.to_stored());
+    converted.map_err(|why| CliError::Certificate { what: path.display().to_string(), why })
+}
+
 async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.write(&format!("{ROUTE}/{}", segment(trust_domain)), body).await?;
     if output.format() == Format::Json {
@@ -143,9 +172,14 @@ async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Out
         return output
             .line("Its bundle is being asked for. `carrack bundle list` shows whether it has come, and if not, why.");
     }
+    entry.ignored.iter().for_each(|ignored| output.note(ignored));
     let count = |count: usize, name: &str| format!("{count} {name}{}", if count == 1 { "" } else { "s" });
     let (roots, keys) = (count(entry.roots, "root"), count(entry.jwt_keys, "key"));
-    output.line(&format!("{roots} and {keys} of JWT-SVIDs vouch for this trust domain now."))?;
+    if entry.roots == 0 && entry.jwt_keys == 0 {
+        output.line("The bundle has no usable keys, so every SVID of this trust domain is rejected.")?;
+    } else {
+        output.line(&format!("{roots} and {keys} of JWT-SVIDs vouch for this trust domain now."))?;
+    }
     match entry.url {
         Some(_) => {
             output.line("Its bundle is asked for again and again. `carrack bundle list` shows trouble with that.")

@@ -30,8 +30,9 @@ const SELECTORS: [&str; 5] = [
 ];
 
 pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId) -> Result {
-    write("bundle", document::write([root], [key.public_key()], 7).to_string())?;
-    write("bundle", document::write([], [key.public_key()], 7).to_string())?;
+    write("bundle", document::write([root], [key.public_key()], 7, DAY).to_string())?;
+    write("bundle", document::write([], [key.public_key()], 7, DAY).to_string())?;
+    write("bundle", pem::encode_certificates([root]))?;
     write("jwks", pem::encode("PUBLIC KEY", &key.public_key().spki))?;
     let mut jwk = jwk::of_open_id(key.public_key());
     write("jwks", json!({ "keys": [jwk] }).to_string())?;

@@ -1,18 +1,18 @@
 //! The bundle of this trust domain, for others, and those of other trust domains.
 
-use std::fmt::Display;
+use std::time::Duration;
 
 use axum::response::Response;
 use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
     root::Ca,
-    spiffe::TrustDomain,
+    spiffe::{SpiffeUri, TrustDomain},
     time::Timestamp,
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
-use carrack_host::{jwt::document, keys::public::expect_public, log};
-use carrack_outside::platform::remote::Remote;
+use carrack_host::{jwt::document, log};
+use carrack_outside::platform::remote::check_bundle_url;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -28,13 +28,13 @@ pub(super) const BUNDLE: &str = "/v1/carrack/bundle";
 /// `GET /v1/carrack/bundle`: in SPIFFE's form, for anybody.
 pub(super) async fn own(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    Ok(call.json(&own_document(view.state()))?.into_response())
+    Ok(call.json(&own_document(view.state(), call.edge.context.refresh_hint))?.into_response())
 }
 
-fn own_document(state: &State) -> Value {
+fn own_document(state: &State, refresh_hint: Duration) -> Value {
     let roots = state.roots(Ca::Mesh).bundle();
     let roots = roots.iter().map(|root| &root.made.certificate);
-    document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.bundle_sequence())
+    document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.bundle_sequence(), refresh_hint)
 }
 
 /// Another trust domain.
@@ -54,9 +54,12 @@ struct Entry {
     spiffe_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     came_at: Option<String>,
-    /// On the leader: why it was not renewed when it was asked for last.
+    /// In the primary datacenter: why this server's last fetch failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     trouble: Option<String>,
+    /// In the response to a write: the entries of the supplied bundle that were not stored, with the reasons.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ignored: Vec<String>,
     create_index: u64,
     modify_index: u64,
 }
@@ -71,7 +74,7 @@ impl Entry {
         });
         Self {
             trust_domain: bundle.trust_domain.to_string(),
-            bundle: serde_json::from_str(&bundle.document).ok(),
+            bundle: (!bundle.document.is_empty()).then(|| read.to_json()),
             roots: read.roots.len(),
             jwt_keys: read.keys.len(),
             url: endpoint.map(|endpoint| endpoint.url.clone()),
@@ -79,6 +82,7 @@ impl Entry {
             came_at: (!bundle.document.is_empty() && bundle.came_at > Timestamp::EPOCH)
                 .then(|| bundle.came_at.to_string()),
             trouble,
+            ignored: Vec::new(),
             create_index: bundle.created.0,
             modify_index: bundle.modified.0,
         }
@@ -100,6 +104,7 @@ pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
 /// What is to be known of another trust domain.
 struct Wanted {
     document: Option<String>,
+    ignored: Vec<String>,
     endpoint: Option<BundleEndpoint>,
 }
 
@@ -115,27 +120,49 @@ impl Wanted {
             Value::String(text) => Some(text),
             document => Some(document.to_string()),
         };
-        if let Some(document) = &document {
-            let refused = |why: &dyn Display| bad(format!("the bundle is refused: {why}"));
-            document::read(document).map_err(|why| refused(&why))?;
-            expect_public(document).map_err(|why| refused(&why))?;
-        }
+        let refused = |why: String| bad(format!("the bundle is refused: {why}"));
+        let supplied = document.as_deref().map(document::read_supplied).transpose().map_err(refused)?;
+        let document = supplied.as_ref().map(document::Bundle::to_stored).transpose().map_err(refused)?;
+        let ignored = supplied.map(|bundle| bundle.ignored).unwrap_or_default();
         let endpoint = match (url, spiffe_id) {
             (None, None) => None,
             (None, Some(_)) => return Err(bad("SpiffeID needs URL: where the server with this name is".into())),
             (Some(url), id) => {
-                Remote { url: url.clone(), ca: None }.check().map_err(|why| bad(format!("URL: {why}")))?;
-                if id.as_ref().is_some_and(|id| !id.starts_with("spiffe://")) {
-                    return Err(bad("SpiffeID must begin with spiffe://".into()));
-                }
+                check_bundle_url(&url, id.is_some()).map_err(|why| bad(format!("URL: {why}")))?;
+                id.as_deref().map(endpoint_id).transpose()?;
                 Some(BundleEndpoint { url, profile: id.map_or(BundleProfile::Web, BundleProfile::Spiffe) })
             }
         };
         if document.is_none() && endpoint.is_none() {
             return Err(bad("Bundle and URL are missing: the bundle in SPIFFE's form, or where to ask for it".into()));
         }
-        Ok(Self { document, endpoint })
+        Ok(Self { document, ignored, endpoint })
     }
+}
+
+fn endpoint_id(text: &str) -> Result<SpiffeUri, HttpError> {
+    let invalid = |why: String| HttpError::BadRequest(format!("SpiffeID is invalid: {why}"));
+    let id = text.parse::<SpiffeUri>().map_err(|error| invalid(error.to_string()))?;
+    if id.path().is_empty() {
+        return Err(invalid(format!("it needs the path of the endpoint's server, for example {id}/spire/server")));
+    }
+    Ok(id)
+}
+
+/// An `https_spiffe` endpoint is authenticated with the bundle of its own trust domain, so that bundle must be configured first.
+fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Result<(), HttpError> {
+    let domain = id.trust_domain();
+    let is_own = state.cluster().is_some_and(|cluster| cluster.trust_domain == *domain);
+    let advice = if domain == served {
+        "give Bundle too (--bundle FILE)".to_owned()
+    } else if is_own || state.federated_bundle(domain).is_some() {
+        return Ok(());
+    } else {
+        format!("first run `carrack bundle set {domain} FILE`")
+    };
+    Err(HttpError::BadRequest(format!(
+        "the endpoint {id} cannot be authenticated without the bundle of {domain}: {advice}"
+    )))
 }
 
 /// `PUT /v1/carrack/bundles/<trust domain>`: what the request does not name stays as it is.
@@ -150,10 +177,7 @@ pub(super) async fn put(call: Call) -> Result<Response, HttpError> {
     if document.is_empty()
         && let Some(BundleEndpoint { profile: BundleProfile::Spiffe(id), .. }) = &endpoint
     {
-        return Err(HttpError::BadRequest(format!(
-            "the server {id} is known by the bundle of `{trust_domain}` alone, which is not here yet: give Bundle too, as that trust domain \
-             has printed it"
-        )));
+        check_first_fetch(view.state(), &trust_domain, &endpoint_id(id)?)?;
     }
     let expected = former.map_or_else(Revision::default, |former| former.modified);
     let bundle = FederatedBundle {
@@ -167,7 +191,10 @@ pub(super) async fn put(call: Call) -> Result<Response, HttpError> {
     let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle) }).await?;
     log::info!(%trust_domain, accessor = ?view.caller.accessor(), "the bundle of another trust domain is set");
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
-    let entry = applied.state.federated_bundle(&trust_domain).map(|bundle| Entry::of(bundle, None));
+    let entry = applied
+        .state
+        .federated_bundle(&trust_domain)
+        .map(|bundle| Entry { ignored: wanted.ignored, ..Entry::of(bundle, None) });
     Ok(call.json(&entry)?.into_response())
 }
 

@@ -18,16 +18,14 @@ pub(super) fn list(call: &Call, state: &State) -> Vec<String> {
             |error| format!("the reviewer token of the auth method `{}` cannot be read: {error}", method.name);
         problems.extend(expiry.unwrap_or_else(|error| Some(unreadable(error))));
     }
-    // Only the leader fetches bundles, so the errors that a former leader remembers are stale.
-    if context.replica.subscribe().borrow().is_ready_leader() {
-        problems.extend(state.federated_bundles().filter_map(|bundle| {
-            let error = context.bundle_troubles.of(bundle)?;
-            Some(format!(
-                "the bundle of the trust domain {} cannot be refreshed, so the previous one stays in use: {error}; check its endpoint \
-                 (`carrack bundle list`)",
-                bundle.trust_domain
-            ))
-        }));
-    }
+    problems.extend(state.federated_bundles().filter_map(|bundle| {
+        let error = context.bundle_troubles.of(bundle)?;
+        let effect =
+            if bundle.document.is_empty() { "its SVIDs are not trusted yet" } else { "the previous one stays in use" };
+        Some(format!(
+            "the bundle of the trust domain {} cannot be refreshed, so {effect}: {error}",
+            bundle.trust_domain
+        ))
+    }));
     problems
 }

@@ -93,25 +93,22 @@ impl Identities {
         }
         let trust_domain = svid::trust_domain(&asked.svid).map_err(refused)?;
         let deadline = Instant::now() + KEY_WITHIN;
-        let key = loop {
+        let keys = loop {
             let mut roots = self.roots().await?;
-            let keys = if roots.trust_domain() == trust_domain {
+            let keys = if roots.trust_domain() == trust_domain.as_str() {
                 own_keys(&roots)
             } else {
-                let document = roots.federated().find(|(other, _)| other.as_str() == trust_domain);
+                let document = roots.federated().find(|(other, _)| **other == trust_domain);
                 let (_, document) = document.ok_or_else(|| {
                     refused(format!("it is of the trust domain `{trust_domain}`, of which there is no bundle here"))
                 })?;
                 document::read(document).map_err(refused)?.keys
             };
-            if let Some(key) = svid::key_of(&asked.svid, &keys) {
-                break key.clone();
-            }
-            if timeout_at(deadline, roots.change()).await.is_err() {
-                return Err(refused("no key of its trust domain has signed it".into()));
+            if svid::has_key(&asked.svid, &keys) || timeout_at(deadline, roots.change()).await.is_err() {
+                break keys;
             }
         };
-        let verified = svid::verify(&asked.svid, &key, &asked.audience, self.edge.followed.now());
+        let verified = svid::verify(&asked.svid, &keys, &asked.audience, self.edge.followed.now());
         let (spiffe_id, claims) = verified.map_err(refused)?;
         Ok(ValidateJwtsvidResponse { spiffe_id, claims: Some(structure(claims)) })
     }

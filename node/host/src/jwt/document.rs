@@ -1,84 +1,238 @@
-//! Trust bundles in SPIFFE's form: a JSON Web Key Set with each root and each key of JWT-SVIDs.
+//! SPIFFE bundles: a JSON Web Key Set with the roots and the JWT-SVID keys of one trust domain.
+//!
+//! Another system's bundle is stored in the normal form of [`Bundle::to_json`], without the entries that must be ignored. Older agents
+//! parse the stored text too. They read that form correctly, and trust nothing if its `keys` array is empty.
+
+use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
-    given::Given,
     key::{Der, PublicKey},
     trust::BUNDLE_BYTES_MAX,
-    x509::CertificateFacts,
+    x509::{CertificateFacts, pem},
 };
 use serde_json::{Value, json};
 
-use super::jwk;
-use crate::log;
+use super::{
+    jwk, printable,
+    verifying_key::{VerifyingKey, decode_base64},
+};
+use crate::{
+    keys::public::{expect_public, expect_public_set},
+    written_text,
+};
 
-/// How often others ask again, in seconds: a new key signs only after half a week, and a new root is published before it is used.
-const REFRESH_HINT: u64 = 300;
-/// The most keys of one bundle.
+/// The maximum size of a bundle before its whitespace and ignored entries are removed.
+pub const SOURCE_BYTES_MAX: usize = 8 * BUNDLE_BYTES_MAX;
+/// The maximum number of entries, usable or not.
 const KEYS_MAX: usize = 256;
 
-/// What vouches for one trust domain.
+/// The usable contents of a bundle. Without roots and keys, every SVID of the trust domain is invalid.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Bundle {
-    /// Its roots.
+    /// The CA certificates of X509-SVIDs.
     pub roots: Vec<Der>,
-    /// The keys of its JWT-SVIDs, as they are in the document.
+    /// The public keys of JWT-SVIDs, as JWKs.
     pub keys: Vec<Value>,
-    /// Its number, if it has one.
+    /// `spiffe_sequence`
     pub sequence: Option<u64>,
+    /// `spiffe_refresh_hint`
+    pub refresh_hint: Option<Duration>,
+    /// One sentence for each ignored entry or member, with the reason.
+    pub ignored: Vec<String>,
 }
 
-/// The document of our own trust domain.
+impl Bundle {
+    /// The bundle in SPIFFE's format. Each entry has only the members that the standards define.
+    pub fn to_json(&self) -> Value {
+        let roots = self.roots.iter().filter_map(|root| {
+            let facts = CertificateFacts::read(root.as_bytes()).ok()?;
+            let mut key = jwk::numbers(&facts.public_key);
+            key.insert("use".into(), "x509-svid".into());
+            key.insert("x5c".into(), json!([STANDARD.encode(root.as_bytes())]));
+            Some(Value::Object(key))
+        });
+        let mut set = json!({ "keys": roots.chain(self.keys.iter().cloned()).collect::<Vec<_>>() });
+        if let Some(sequence) = self.sequence {
+            set["spiffe_sequence"] = sequence.into();
+        }
+        if let Some(hint) = self.refresh_hint {
+            set["spiffe_refresh_hint"] = hint.as_secs().into();
+        }
+        set
+    }
+
+    /// The text to store. Fails if it exceeds [`BUNDLE_BYTES_MAX`].
+    pub fn to_stored(&self) -> Result<String, String> {
+        let text = self.to_json().to_string();
+        if text.len() > BUNDLE_BYTES_MAX {
+            return Err(format!("its roots and keys take {} bytes, and the limit is {BUNDLE_BYTES_MAX}", text.len()));
+        }
+        Ok(text)
+    }
+
+    /// Also reads `300.0` and `"300"`, which some JSON encoders write for an integer.
+    fn read_number(&mut self, set: &Value, name: &str) -> Option<u64> {
+        let value = set.get(name).filter(|value| !value.is_null())?;
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let number = text.strip_suffix(".0").unwrap_or(&text).parse().ok();
+        if number.is_none() {
+            self.ignored.push(format!("`{name}` is ignored because it is not an unsigned 64-bit integer"));
+        }
+        number
+    }
+
+    fn add_root(&mut self, root: Der) {
+        if !self.roots.contains(&root) {
+            self.roots.push(root);
+        }
+    }
+
+    fn add_entry(&mut self, entry: &Value, source: Source) -> Result<(), Unusable> {
+        let skip = |reason: String| Err(Unusable::Skipped(reason));
+        let Some(usage) = entry["use"].as_str() else { return skip("it has no `use`".into()) };
+        match entry["kty"].as_str() {
+            Some("EC" | "RSA" | "OKP") => {}
+            Some(other) => return skip(format!("its key type `{}` is unknown", printable(other))),
+            // Released versions accepted hand-written entries with only `use` and `x5c`.
+            None if usage == "x509-svid" && source != Source::Endpoint => {}
+            None => return skip("it has no `kty`".into()),
+        }
+        if expect_public_set(entry).is_err() {
+            return skip("it contains a private key".into());
+        }
+        match (usage, entry["x5c"].get(0)) {
+            ("x509-svid", None) => return skip("it has no certificate in `x5c`".into()),
+            ("x509-svid", Some(first)) => {
+                let der = first.as_str().and_then(decode_base64).ok_or_else(|| "it is not valid base64".to_owned());
+                self.add_root(der.and_then(|der| check_root(der.into())).map_err(Unusable::BadCertificate)?);
+            }
+            ("jwt-svid", _) => self.keys.push(jwt_key(entry).map_err(Unusable::Skipped)?),
+            (other, _) => return skip(format!("its use `{}` is unknown", printable(other))),
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Stored,
+    Endpoint,
+    Operator,
+}
+
+/// Why an entry is ignored.
+enum Unusable {
+    Skipped(String),
+    BadCertificate(String),
+}
+
+/// The bundle of this trust domain.
 pub fn write<'a>(
     roots: impl IntoIterator<Item = &'a Der>,
     keys: impl IntoIterator<Item = &'a PublicKey>,
     sequence: u64,
+    refresh_hint: Duration,
 ) -> Value {
-    let roots = roots.into_iter().filter_map(|root| {
-        let facts = CertificateFacts::read(root.as_bytes()).ok()?;
-        let mut key = jwk::numbers(&facts.public_key);
-        key.insert("use".into(), "x509-svid".into());
-        key.insert("x5c".into(), json!([STANDARD.encode(root.as_bytes())]));
-        Some(Value::Object(key))
-    });
-    let keys: Vec<Value> = roots.chain(keys.into_iter().map(jwk::of_svids)).collect();
-    json!({ "keys": keys, "spiffe_sequence": sequence, "spiffe_refresh_hint": REFRESH_HINT })
+    let bundle = Bundle {
+        roots: roots.into_iter().cloned().collect(),
+        keys: keys.into_iter().map(jwk::of_svids).collect(),
+        sequence: Some(sequence),
+        refresh_hint: Some(refresh_hint),
+        ignored: Vec::new(),
+    };
+    bundle.to_json()
 }
 
-/// Reads a document of whichever system. Keys for other uses are for others.
+/// Parses a stored bundle. Released versions stored bundles unfiltered, so unusable entries are ignored here too.
 pub fn read(text: &str) -> Result<Bundle, String> {
-    if text.len() > BUNDLE_BYTES_MAX {
-        return Err(format!("it has {} bytes, at most {BUNDLE_BYTES_MAX} are read", text.len()));
+    parse(text, Source::Stored)
+}
+
+/// Parses the response of a bundle endpoint.
+pub fn read_fetched(text: &str) -> Result<Bundle, String> {
+    parse(text, Source::Endpoint)
+}
+
+/// Parses a bundle that an operator supplies, in SPIFFE's format or as CA certificates in PEM. A private key is an error.
+pub fn read_supplied(text: &str) -> Result<Bundle, String> {
+    if is_pem(text) {
+        return parse_pem(text);
     }
-    let text = text.trim_start_matches('\u{feff}');
-    let set: Value = serde_json::from_str(text).map_err(|error| format!("it is no JSON: {error}"))?;
-    let keys = set["keys"].as_array().ok_or("it has no list `keys`: it is no bundle in SPIFFE's form")?;
-    if keys.len() > KEYS_MAX {
-        return Err(format!("it has {} keys, at most {KEYS_MAX} are read", keys.len()));
+    expect_public(text).map_err(|error| error.to_string())?;
+    parse(text, Source::Operator)
+}
+
+/// Whether the text has a PEM block and is not a JSON object.
+pub fn is_pem(text: &str) -> bool {
+    !text.trim_start_matches('\u{feff}').trim_start().starts_with('{') && text.contains("-----BEGIN ")
+}
+
+fn parse(text: &str, source: Source) -> Result<Bundle, String> {
+    if text.len() > SOURCE_BYTES_MAX {
+        return Err(format!("it has {} bytes, and the limit is {SOURCE_BYTES_MAX}", text.len()));
     }
-    let mut bundle = Bundle { sequence: set["spiffe_sequence"].as_u64(), ..Bundle::default() };
-    for (place, key) in keys.iter().enumerate() {
-        match key["use"].as_str() {
-            Some("x509-svid") => bundle.roots.push(root(key).map_err(|why| format!("keys[{place}]: {why}"))?),
-            Some("jwt-svid") if key["kid"].as_str().is_none_or(str::is_empty) => {
-                return Err(format!("keys[{place}] is for JWT-SVIDs and has no `kid`"));
+    let expected = if source == Source::Operator { "neither PEM nor valid JSON" } else { "not valid JSON" };
+    let set: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| format!("it is {expected} ({error})"))?;
+    let entries = set["keys"].as_array().ok_or("it has no `keys` array, so it is not a SPIFFE bundle")?;
+    if entries.len() > KEYS_MAX {
+        return Err(format!("it has {} keys, and the limit is {KEYS_MAX}", entries.len()));
+    }
+    let mut bundle = Bundle::default();
+    bundle.sequence = bundle.read_number(&set, "spiffe_sequence");
+    bundle.refresh_hint = bundle.read_number(&set, "spiffe_refresh_hint").map(Duration::from_secs);
+    let mut bad_certificate = None;
+    for (index, entry) in entries.iter().enumerate() {
+        let reason = match bundle.add_entry(entry, source) {
+            Ok(()) => continue,
+            Err(Unusable::Skipped(reason)) => reason,
+            Err(Unusable::BadCertificate(reason)) => {
+                bad_certificate
+                    .get_or_insert_with(|| format!("the certificate in keys[{index}] is unusable: {reason}"));
+                format!("its certificate is unusable: {reason}")
             }
-            Some("jwt-svid") => bundle.keys.push(key.clone()),
-            Some(other) => log::debug!(usage = %Given::new(other), "a key in a bundle is for something else"),
-            None => return Err(format!("keys[{place}] does not say what it is for: `use` is missing")),
-        }
+        };
+        bundle.ignored.push(format!("keys[{index}] is ignored because {reason}"));
     }
-    if bundle.roots.is_empty() && bundle.keys.is_empty() {
-        return Err("it has neither a root nor a key of JWT-SVIDs".into());
+    // An operator who supplies only a bad certificate has picked the wrong file, and does not mean to withdraw every key.
+    match bad_certificate {
+        Some(error) if source == Source::Operator && bundle.roots.is_empty() && bundle.keys.is_empty() => Err(error),
+        _ => Ok(bundle),
+    }
+}
+
+fn parse_pem(text: &str) -> Result<Bundle, String> {
+    if text.contains("PRIVATE KEY-----") {
+        return Err("it contains a private key; supply only the trust domain's root certificates".into());
+    }
+    let text = written_text::decode(text.as_bytes()).map_err(|error| error.to_string())?;
+    let mut bundle = Bundle::default();
+    for (index, der) in pem::decode_certificates(&text).map_err(|error| error.to_string())?.into_iter().enumerate() {
+        bundle.add_root(check_root(der).map_err(|reason| format!("certificate {} is unusable: {reason}", index + 1))?);
     }
     Ok(bundle)
 }
 
-fn root(key: &Value) -> Result<Der, String> {
-    let certificates = key["x5c"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let [certificate] = certificates else { return Err("`x5c` must have exactly one certificate".into()) };
-    let der = certificate.as_str().and_then(|text| STANDARD.decode(text).ok());
-    let der = Der::from(der.ok_or("the certificate in `x5c` is not in base64")?);
-    let facts = CertificateFacts::read(der.as_bytes()).map_err(|error| format!("the certificate in `x5c`: {error}"))?;
-    if facts.is_ca { Ok(der) } else { Err("the certificate in `x5c` is of no CA".into()) }
+fn check_root(der: Der) -> Result<Der, String> {
+    if CertificateFacts::read(der.as_bytes()).map_err(|error| error.to_string())?.is_ca {
+        Ok(der)
+    } else {
+        Err("it is a leaf certificate, and a bundle holds only the trust domain's root certificates".into())
+    }
 }
+
+/// Encodes the key again, because one malformed key makes clients such as go-spiffe reject the whole set.
+fn jwt_key(entry: &Value) -> Result<Value, String> {
+    let id = entry["kid"].as_str().filter(|id| !id.is_empty()).ok_or("it has no `kid`")?;
+    let mut key = VerifyingKey::from_jwk(entry).and_then(|key| key.to_svid_jwk()).map_err(|error| error.to_string())?;
+    key["kid"] = id.into();
+    key["use"] = "jwt-svid".into();
+    if let Some(algorithm) = entry["alg"].as_str().filter(|name| !name.is_empty()) {
+        key["alg"] = algorithm.into();
+    }
+    Ok(key)
+}
+
+#[cfg(test)]
+mod tests;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
     key::{KeyKind, Signer, SignerError},
-    spiffe::SpiffeId,
+    spiffe::{SpiffeId, SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::signature::ecdsa_numbers,
 };
@@ -16,7 +16,8 @@ use super::{
     algorithm::Algorithm,
     jwk,
     key_set::{KeySet, SignatureError},
-    token::UnverifiedToken,
+    printable,
+    token::{SignedToken, UnverifiedToken},
 };
 
 /// Those that SPIFFE allows.
@@ -31,6 +32,8 @@ const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::Ps384,
     Algorithm::Ps512,
 ];
+/// The only header parameters that a JWT-SVID may have (JWT-SVID section 2).
+const HEADERS: [&str; 3] = ["alg", "kid", "typ"];
 /// How far the clocks of two hosts may be apart.
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
 
@@ -71,46 +74,67 @@ pub fn sign(signer: &dyn Signer, claims: &Claims<'_>) -> Result<String, SignerEr
     Ok(format!("{signed}.{}", text(&signature.ok_or_else(unreadable)?)))
 }
 
-/// The trust domain in the `sub` of a token that nobody has verified yet.
-pub fn trust_domain(token: &str) -> Result<String, String> {
+/// The trust domain in the `sub` of an unverified token. It selects the keys for [`verify`]. The header is checked first.
+pub fn trust_domain(token: &str) -> Result<TrustDomain, String> {
+    let token = parse(token)?;
+    let body = URL_SAFE_NO_PAD.decode(check_header(&token)?.payload).ok();
+    let claims = body.and_then(|body| serde_json::from_slice(&body).ok());
+    Ok(subject(&claims.ok_or("its payload is not a JSON object in base64url")?)?.trust_domain().clone())
+}
+
+/// Whether `keys` has the key that the token names. `kid` is optional, and any key may have signed a token without it.
+pub fn has_key(token: &str, keys: &[Value]) -> bool {
+    parse(token).is_ok_and(|token| keys.iter().any(|key| token.key_id().is_none_or(|id| key["kid"] == id)))
+}
+
+fn parse(token: &str) -> Result<UnverifiedToken<'_>, String> {
     if token.len() > TOKEN_BYTES_MAX {
         return Err(format!("it has {} bytes, at most {TOKEN_BYTES_MAX} are read", token.len()));
     }
-    let body = token.split('.').nth(1).and_then(|body| URL_SAFE_NO_PAD.decode(body).ok());
-    let claims: Option<Value> = body.and_then(|body| serde_json::from_slice(&body).ok());
-    let claims = claims.ok_or("it is no JWT")?;
-    let subject = claims["sub"].as_str().ok_or("it has no `sub`")?;
-    let rest = subject.strip_prefix("spiffe://").ok_or("its `sub` is no SPIFFE id")?;
-    let (trust_domain, path) = rest.split_once('/').ok_or("its `sub` is the name of a trust domain alone")?;
-    if path.is_empty() { Err("its `sub` is no SPIFFE id".into()) } else { Ok(trust_domain.to_owned()) }
+    UnverifiedToken::parse(token).map_err(|error| format!("it is not a JWT: {error}"))
 }
 
-/// The key in a set that a token names.
-pub fn key_of<'a>(token: &str, keys: &'a [Value]) -> Option<&'a Value> {
-    let token = UnverifiedToken::parse(token).ok()?;
-    let id = token.key_id()?;
-    keys.iter().find(|key| key["kid"] == id)
-}
-
-/// The SPIFFE id and the claims of a token that was signed by this key for this audience.
-pub fn verify(
-    token: &str,
-    key: &Value,
-    audience: &str,
-    now: Timestamp,
-) -> Result<(String, Map<String, Value>), String> {
-    let token = UnverifiedToken::parse(token).map_err(|error| format!("it is not a JWT: {error}"))?;
+fn check_header<'a>(token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
     let signed = token.check(&ALGORITHMS).map_err(|error| error.to_string())?;
+    if let Some(name) = token.header_names().find(|name| !HEADERS.contains(name)) {
+        return Err(format!(
+            "its header has `{}`, but a JWT-SVID may have only `alg`, `kid` and `typ`",
+            printable(name)
+        ));
+    }
     let kind = token.header("typ");
     if !(kind.is_null() || kind == "JWT" || kind == "JOSE") {
         return Err("its `typ` is neither JWT nor JOSE".into());
     }
-    let mut keys = KeySet::default();
-    keys.add_jwk(key).map_err(|error| error.to_string())?;
-    let payload = keys.verify(&signed).map_err(|error| match error {
-        SignatureError::Invalid | SignatureError::UnknownKey(_) => {
-            "its signature is not by the key that it names".into()
-        }
+    Ok(signed)
+}
+
+fn subject(claims: &Map<String, Value>) -> Result<SpiffeUri, String> {
+    let text = claims.get("sub").and_then(Value::as_str).ok_or("it has no `sub`")?;
+    let id: SpiffeUri = text.parse().map_err(|error| format!("its `sub` is not a valid SPIFFE ID: {error}"))?;
+    if id.path().is_empty() {
+        Err("its `sub` is a trust domain, not the SPIFFE ID of a workload".into())
+    } else {
+        Ok(id)
+    }
+}
+
+/// Validates a JWT-SVID for `audience`, and returns its SPIFFE ID and claims. `keys` must be those of its [`trust_domain`].
+pub fn verify(
+    token: &str,
+    keys: &[Value],
+    audience: &str,
+    now: Timestamp,
+) -> Result<(String, Map<String, Value>), String> {
+    let token = parse(token)?;
+    let signed = check_header(&token)?;
+    if keys.is_empty() {
+        return Err("the bundle of its trust domain has no JWT-SVID keys".into());
+    }
+    let mut set = KeySet::default();
+    keys.iter().try_for_each(|key| set.add_jwk(key)).map_err(|error| error.to_string())?;
+    let payload = set.verify(&signed).map_err(|error| match error {
+        SignatureError::Invalid | SignatureError::UnknownKey(_) => "no key of its trust domain has signed it".into(),
         other => other.to_string(),
     })?;
     let claims = payload.claims().map_err(|error| error.to_string())?;
@@ -127,6 +151,8 @@ pub fn verify(
     if !claims.audiences.iter().any(|one| one == audience) {
         return Err("it is for another audience".into());
     }
-    let subject = claims.all.get("sub").and_then(Value::as_str).ok_or("it has no `sub`")?.to_owned();
-    Ok((subject, claims.all))
+    Ok((subject(&claims.all)?.to_string(), claims.all))
 }
+
+#[cfg(test)]
+mod tests;

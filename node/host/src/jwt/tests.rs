@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     document, jwk,
-    svid::{Claims, key_of, sign, trust_domain, verify},
+    svid::{Claims, sign, trust_domain, verify},
 };
 use crate::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 
@@ -37,15 +37,14 @@ fn a_token_of_each_kind_of_key_is_verified_by_its_key_in_the_bundle() {
     for kind in KeyKind::ALL.into_iter().filter(|kind| signs_jwts(*kind)) {
         let signer = signer(kind);
         let token = token(&*signer, &["a", "b"]);
-        let bundle = document::write([], [signer.public_key()], 7).to_string();
+        let bundle = document::write([], [signer.public_key()], 7, Duration::from_secs(300)).to_string();
         let keys = document::read(&bundle).unwrap().keys;
-        let key = key_of(&token, &keys).unwrap();
-        let (id, claims) = verify(&token, key, "b", NOW).unwrap();
+        let (id, claims) = verify(&token, &keys, "b", NOW).unwrap();
         assert_eq!(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", "{kind}");
         assert_eq!((&claims["iss"], &claims["aud"]), (&json!("https://id.example.org"), &json!(["a", "b"])));
-        assert_eq!(trust_domain(&token).unwrap(), "example.org");
+        assert_eq!(trust_domain(&token).unwrap().as_str(), "example.org");
         let of_open_id = jwk::of_open_id(signer.public_key());
-        assert!(verify(&token, &of_open_id, "a", NOW).is_ok(), "{kind}");
+        assert!(verify(&token, std::slice::from_ref(&of_open_id), "a", NOW).is_ok(), "{kind}");
 
         let key = jsonwebtoken::DecodingKey::from_jwk(&serde_json::from_value(of_open_id).unwrap()).unwrap();
         let (input, signature) = token.rsplit_once('.').unwrap();
@@ -59,16 +58,16 @@ fn a_token_of_each_kind_of_key_is_verified_by_its_key_in_the_bundle() {
 fn a_token_that_is_old_foreign_or_changed_is_refused() {
     let (own, other) = (signer(KeyKind::EcP256), signer(KeyKind::EcP256));
     let token = token(&*own, &["a"]);
-    let key = jwk::of_svids(own.public_key());
+    let key = [jwk::of_svids(own.public_key())];
     let refused =
-        |token: &str, key: &Value, audience: &str, now: Timestamp| verify(token, key, audience, now).unwrap_err();
+        |token: &str, key: &[Value], audience: &str, now: Timestamp| verify(token, key, audience, now).unwrap_err();
     assert!(refused(&token, &key, "b", NOW).contains("another audience"));
     assert!(refused(&token, &key, "a", NOW.plus(Duration::from_secs(331))).contains("expired"));
-    assert!(refused(&token, &jwk::of_svids(other.public_key()), "a", NOW).contains("not by the key"));
+    assert!(refused(&token, &[jwk::of_svids(other.public_key())], "a", NOW).contains("no key of its trust domain"));
     let mut parts: Vec<String> = token.split('.').map(str::to_owned).collect();
     let body = json!({ "sub": "spiffe://example.org/admin", "aud": ["a"], "exp": 4_000_000_000_u64 });
     parts[1] = URL_SAFE_NO_PAD.encode(body.to_string());
-    assert!(refused(&parts.join("."), &key, "a", NOW).contains("not by the key"));
+    assert!(refused(&parts.join("."), &key, "a", NOW).contains("no key of its trust domain"));
     for algorithm in ["none", "HS256"] {
         parts[0] = URL_SAFE_NO_PAD.encode(json!({ "alg": algorithm, "typ": "JWT" }).to_string());
         assert!(verify(&parts.join("."), &key, "a", NOW).is_err(), "{algorithm}");
@@ -80,17 +79,16 @@ fn a_token_that_is_old_foreign_or_changed_is_refused() {
 }
 
 #[test]
-fn a_bundle_that_cannot_be_one_is_refused_by_what_is_wrong() {
-    let refused = |set: Value| document::read(&set.to_string()).unwrap_err();
-    assert!(document::read("<html>").unwrap_err().contains("no JSON"));
-    assert!(refused(json!({})).contains("no list `keys`"));
-    assert!(refused(json!({ "keys": [] })).contains("neither a root"));
-    assert!(refused(json!({ "keys": [{ "kty": "EC" }] })).contains("`use` is missing"));
-    assert!(refused(json!({ "keys": [{ "use": "jwt-svid" }] })).contains("no `kid`"));
-    assert!(refused(json!({ "keys": [{ "use": "x509-svid", "x5c": [] }] })).contains("exactly one certificate"));
-    assert!(refused(json!({ "keys": [{ "use": "x509-svid", "x5c": ["?"] }] })).contains("base64"));
-    // As editors on Windows save it.
-    let key = jwk::of_svids(signer(KeyKind::EcP256).public_key());
-    let text = format!("\u{feff}{}\r\n", serde_json::to_string_pretty(&json!({ "keys": [key] })).unwrap());
-    assert_eq!(document::read(&text.replace('\n', "\r\n")).unwrap().keys.len(), 1);
+fn an_issued_token_has_only_the_allowed_headers_and_the_required_claims() {
+    let token = token(&*signer(KeyKind::EcP256), &["a"]);
+    let names = |part: &str| {
+        let object: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).unwrap()).unwrap();
+        let mut names: Vec<String> = object.as_object().unwrap().keys().cloned().collect();
+        names.sort();
+        names
+    };
+    let parts: Vec<&str> = token.split('.').collect();
+    assert_eq!(parts.len(), 3);
+    assert_eq!(names(parts[0]), ["alg", "kid", "typ"]);
+    assert_eq!(names(parts[1]), ["aud", "exp", "iat", "iss", "sub"]);
 }

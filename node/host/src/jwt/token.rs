@@ -99,6 +99,11 @@ impl<'a> UnverifiedToken<'a> {
         self.header.get(name).unwrap_or(&Value::Null)
     }
 
+    /// The names of all header parameters.
+    pub(super) fn header_names(&self) -> impl Iterator<Item = &str> {
+        self.header.keys().map(String::as_str)
+    }
+
     /// Performs every check that needs no key.
     pub fn check(&self, allowed: &[Algorithm]) -> Result<SignedToken<'_>, TokenError> {
         let name = self.header("alg").as_str().unwrap_or_default();

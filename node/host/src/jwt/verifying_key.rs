@@ -1,16 +1,16 @@
 //! One public key that verifies JWT signatures, parsed from a JWK (RFC 7517) or a PEM block.
 
-use aws_lc_rs::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use aws_lc_rs::signature::{self, ParsedPublicKey, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use base64::{
     Engine, alphabet,
-    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig, general_purpose::URL_SAFE_NO_PAD},
 };
 use carrack_authority::x509::{
     DerError,
     pem::{CERTIFICATE, same_as},
     public_key::external::ExternalKey,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{algorithm::Algorithm, printable, token::SignedToken};
 
@@ -110,6 +110,30 @@ impl VerifyingKey {
         Ok(key)
     }
 
+    /// The key's members in the strict encoding of RFC 7518 section 6. Fails if the key cannot verify a JWT-SVID.
+    pub(super) fn to_svid_jwk(&self) -> Result<Value, KeyError> {
+        let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+        let curve = |name: &str, algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
+            let is_on_curve = ParsedPublicKey::new(algorithm, point).is_ok();
+            let coordinates = point.strip_prefix(&[4]).filter(|_| is_on_curve).ok_or(KeyError::Member("x"))?;
+            let (x, y) = coordinates.split_at(coordinates.len() / 2);
+            Ok(json!({ "kty": "EC", "crv": name, "x": text(x), "y": text(y) }))
+        };
+        match &self.key {
+            ExternalKey::P256(point) => curve("P-256", &signature::ECDSA_P256_SHA256_FIXED, point),
+            ExternalKey::P384(point) => curve("P-384", &signature::ECDSA_P384_SHA384_FIXED, point),
+            ExternalKey::P521(point) => curve("P-521", &signature::ECDSA_P521_SHA512_FIXED, point),
+            ExternalKey::Rsa { modulus, exponent } => match exponent.as_slice() {
+                [1] => Err(KeyError::Member("e")),
+                [.., last] if last % 2 == 1 => Ok(json!({ "kty": "RSA", "n": text(modulus), "e": text(exponent) })),
+                _ => Err(KeyError::Member("e")),
+            },
+            ExternalKey::Ed25519(_) | ExternalKey::Other(_) => {
+                Err(KeyError::Unsupported("a JWT-SVID key that is neither RSA nor ECDSA".into()))
+            }
+        }
+    }
+
     pub(super) fn verifies(&self, token: &SignedToken<'_>) -> bool {
         let (message, signature) = (token.signing_input, token.signature.as_slice());
         let curve = |algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
@@ -178,6 +202,6 @@ fn coordinate(jwk: &Value, name: &'static str, size: usize) -> Result<Vec<u8>, K
 }
 
 /// Accepts both base64 alphabets, with or without padding and white space.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
+pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64.decode(text.split_whitespace().collect::<String>().replace('-', "+").replace('_', "/")).ok()
 }

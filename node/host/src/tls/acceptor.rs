@@ -18,7 +18,7 @@ use super::{
     HANDSHAKE_TIMEOUT,
     client::{Alpn, timed_out},
     clock::TlsClock,
-    config::{agents_server, mutual_server, public_server},
+    config::{agents_server, bundle_endpoint_server, mutual_server, public_server},
     connection::{Connection, Transport},
     counted::{Admitted, Connections, Place, TooMany},
     guarded::{Guarded, PeerConnection},
@@ -165,6 +165,12 @@ impl Acceptor {
     ) -> Self {
         let config: Arc<ServerConfig> = public_server(identity, clock, alpn);
         Self::new(port, Security::Public(TlsAcceptor::from(config)), limits, metrics)
+    }
+
+    /// For the SPIFFE bundle endpoint: a public port that also accepts TLS 1.2.
+    pub fn bundle_endpoint(identity: Arc<ServerIdentity>, clock: &TlsClock, metrics: Arc<Metrics>) -> Self {
+        let tls = TlsAcceptor::from(bundle_endpoint_server(identity, clock));
+        Self::new(Port::Bundle, Security::Public(tls), Limits::HTTP, metrics)
     }
 
     /// For the port of agents and joiners: the server shows its certificate, an agent shows its key, others show nothing.

@@ -1,13 +1,13 @@
-//! The one place where rustls is configured: TLS 1.3 only, no resumption, one crypto provider.
+//! The one place where rustls is configured: TLS 1.3 only (bundle endpoints also allow TLS 1.2), no resumption, one crypto provider.
 
 use std::sync::{Arc, LazyLock};
 
 use rustls::{
-    ClientConfig, ServerConfig,
+    ClientConfig, ServerConfig, SupportedProtocolVersion,
     client::{ResolvesClientCert, Resumption, danger::ServerCertVerifier},
     crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs},
     server::{NoServerSessionStorage, ServerConfig as Config},
-    version::TLS13,
+    version::{TLS12, TLS13},
 };
 
 use super::{
@@ -16,6 +16,9 @@ use super::{
     key_holder::KeyHolder,
     rule::{Admits, Verifier},
 };
+
+/// SPIFFE Federation section 5 requires Mozilla's intermediate profile. All TLS 1.2 suites of rustls (ECDHE with AEAD) are in it.
+const BUNDLE_ENDPOINT_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 
 /// The application protocols of a port, in the order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,8 +74,22 @@ pub(super) fn mutual_server<R: Admits + ?Sized + 'static>(
 
 /// For client-facing ports: the server shows its certificate, clients show none.
 pub(super) fn public_server(identity: Arc<ServerIdentity>, clock: &TlsClock, alpn: Alpn) -> Arc<Config> {
+    server_without_client_auth(identity, clock, alpn, &[&TLS13])
+}
+
+/// For `listen.bundle`, the only port that accepts TLS 1.2.
+pub(super) fn bundle_endpoint_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> Arc<Config> {
+    server_without_client_auth(identity, clock, Alpn::Http2OrHttp1, BUNDLE_ENDPOINT_VERSIONS)
+}
+
+fn server_without_client_auth(
+    identity: Arc<ServerIdentity>,
+    clock: &TlsClock,
+    alpn: Alpn,
+    versions: &[&'static SupportedProtocolVersion],
+) -> Arc<Config> {
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(clock.clone()))
-        .with_protocol_versions(&[&TLS13])
+        .with_protocol_versions(versions)
         .expect("the provider has TLS 1.3")
         .with_no_client_auth()
         .with_cert_resolver(identity);
@@ -124,8 +141,23 @@ pub(super) fn client(
     alpn: Alpn,
     shown: Option<Arc<dyn ResolvesClientCert>>,
 ) -> ClientConfig {
+    client_with_versions(verifier, clock, alpn, shown, &[&TLS13])
+}
+
+/// For clients of another trust domain's bundle endpoint. The verifier must check TLS 1.2 signatures too.
+pub(super) fn bundle_endpoint_client(verifier: Arc<dyn ServerCertVerifier>, clock: &TlsClock) -> ClientConfig {
+    client_with_versions(verifier, clock, Alpn::Http2OrHttp1, None, BUNDLE_ENDPOINT_VERSIONS)
+}
+
+fn client_with_versions(
+    verifier: Arc<dyn ServerCertVerifier>,
+    clock: &TlsClock,
+    alpn: Alpn,
+    shown: Option<Arc<dyn ResolvesClientCert>>,
+    versions: &[&'static SupportedProtocolVersion],
+) -> ClientConfig {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(clock.clone()))
-        .with_protocol_versions(&[&TLS13])
+        .with_protocol_versions(versions)
         .expect("the provider has TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(verifier);

@@ -1,52 +1,173 @@
-//! Servers of other trust domains, which are known by their names there and by the bundle that is here already (`https_spiffe`).
+//! The client side of TLS to another trust domain's bundle endpoint: the `https_spiffe` profile, and readable errors for both profiles.
 
-use std::{sync::Arc, time::Duration};
+use std::{error::Error as StdError, io, sync::Arc, time::Duration};
 
 use carrack_authority::{
     key::Der,
-    time::Timestamp,
-    x509::chain::{Usage, verify_path},
+    spiffe::SpiffeUri,
+    x509::{
+        chain::{ChainError, Usage},
+        svid::{SvidError, verify_svid},
+    },
 };
 use carrack_raft::error_chain::chain_of;
 use reqwest::redirect::Policy;
-use rustls::pki_types::CertificateDer;
-
-use super::{
-    clock::TlsClock,
-    config::{Alpn, client},
-    peer::PeerRefusal,
-    rule::{Admits, PeerSide, Verifier},
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
+use super::{
+    clock::{TlsClock, timestamp},
+    config::{bundle_endpoint_client, signature_algorithms},
+};
+
+const OUTSIDE_VALIDITY: &str =
+    "the endpoint's certificate has expired or is not valid yet; check the clocks, or ask its operator to renew it";
+
+/// Why the endpoint's certificate was rejected, with advice.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct EndpointRefusal(String);
+
+/// Accepts only an X509-SVID with one SPIFFE ID, whatever the host name.
 #[derive(Debug)]
-struct Foreign {
+struct EndpointVerifier {
+    id: SpiffeUri,
     roots: Vec<Der>,
-    id: String,
 }
 
-impl Admits for Foreign {
-    fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, _: PeerSide) -> Result<(), PeerRefusal> {
-        let refused = |reason: String| PeerRefusal::Leaf { reason };
-        let (leaf, above) = presented.split_first().ok_or_else(|| refused("it has shown no certificate".into()))?;
-        let above: Vec<&[u8]> = above.iter().map(|der| &**der).collect();
-        let anchors: Vec<&[u8]> = self.roots.iter().map(Der::as_bytes).collect();
-        let facts =
-            verify_path(leaf, &above, &anchors, now, Usage::Server).map_err(|error| refused(chain_of(&error)))?;
-        match &*facts.uris {
-            [id] if *id == self.id => Ok(()),
-            found => Err(refused(format!("the server `{}` was expected, and this is `{}`", self.id, found.join(", ")))),
+impl EndpointVerifier {
+    fn explain(&self, error: &SvidError) -> String {
+        let (id, domain) = (&self.id, self.id.trust_domain());
+        match error {
+            SvidError::NoBundle(found) => {
+                format!("the server {id} was expected, but the endpoint is in the trust domain {found}; check the URL and --spiffe-id")
+            }
+            SvidError::Chain(ChainError::Untrusted(
+                webpki::Error::UnknownIssuer
+                | webpki::Error::InvalidSignatureForPublicKey
+                | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_),
+            )) => format!(
+                "the endpoint's certificate is not signed by a root in the stored bundle of {domain}; if that trust domain has replaced \
+                 its roots, get the current bundle from its operator and run `carrack bundle set {domain} FILE`"
+            ),
+            SvidError::Chain(ChainError::Untrusted(
+                webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. },
+            )) => OUTSIDE_VALIDITY.into(),
+            SvidError::Chain(ChainError::Untrusted(_)) => {
+                "the endpoint's certificate chain fails X.509 path validation; inspect it with `openssl s_client -showcerts`".into()
+            }
+            other => format!(
+                "the endpoint's certificate is not a valid X509-SVID: {other}; check the URL, and omit --spiffe-id if the endpoint has a \
+                 Web PKI certificate"
+            ),
         }
     }
 }
 
-/// A client of one server of another trust domain. It follows no redirect.
+impl ServerCertVerifier for EndpointVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).collect();
+        let roots_of = |domain: &_| if domain == self.id.trust_domain() { self.roots.clone() } else { Vec::new() };
+        let reason = match verify_svid(&chain, roots_of, timestamp(now), Usage::Server) {
+            Ok(svid) if svid.id == self.id => return Ok(ServerCertVerified::assertion()),
+            Ok(svid) => {
+                format!(
+                    "the server {} was expected, but the endpoint is {}; check the URL and --spiffe-id",
+                    self.id, svid.id
+                )
+            }
+            Err(error) => self.explain(&error),
+        };
+        Err(CertificateError::Other(OtherError(Arc::new(EndpointRefusal(reason)))).into())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, signature_algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, signature_algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        signature_algorithms().supported_schemes()
+    }
+}
+
+/// An `https_spiffe` client. Every server, including the target of a redirect, must present `id`. `roots` are those of its trust domain.
 pub fn foreign_client(
     roots: Vec<Der>,
-    id: String,
+    id: SpiffeUri,
     clock: &TlsClock,
-    within: Duration,
+    redirects: Policy,
+    timeout: Duration,
 ) -> Result<reqwest::Client, String> {
-    let config = client(Verifier::new(Arc::new(Foreign { roots, id })), clock, Alpn::Http2OrHttp1, None);
-    let builder = reqwest::Client::builder().redirect(Policy::none()).timeout(within);
+    let config = bundle_endpoint_client(Arc::new(EndpointVerifier { id, roots }), clock);
+    let builder = reqwest::Client::builder().https_only(true).redirect(redirects).referer(false).timeout(timeout);
     builder.tls_backend_preconfigured(config).build().map_err(|error| chain_of(&error))
+}
+
+/// Explains why a request to a bundle endpoint failed, and what to do. The errors of rustls print as variant names.
+pub fn explain_request_error(error: reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "the endpoint did not respond in time; check that this server can reach it".into();
+    }
+    let mut cause: &(dyn StdError + 'static) = &error;
+    loop {
+        if let Some(tls) = cause.downcast_ref() {
+            return explain_tls_error(tls);
+        }
+        // `io::Error::source` skips the error that it wraps.
+        let wrapped = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        let Some(next) = wrapped.map(|inner| inner as &dyn StdError).or_else(|| cause.source()) else { break };
+        cause = next;
+    }
+    if error.is_redirect() {
+        format!("{cause}; ask the endpoint's operator for its current URL")
+    } else {
+        format!("the request to the endpoint failed: {cause}; check the URL and that this server can reach it")
+    }
+}
+
+fn explain_tls_error(error: &Error) -> String {
+    let Error::InvalidCertificate(error) = error else {
+        return "the TLS connection to the endpoint failed; check that it serves TLS 1.2 or 1.3 and requires no client certificate".into();
+    };
+    match error {
+        CertificateError::Other(other) if other.0.is::<EndpointRefusal>() => other.0.to_string(),
+        CertificateError::Expired
+        | CertificateError::ExpiredContext { .. }
+        | CertificateError::NotValidYet
+        | CertificateError::NotValidYetContext { .. } => OUTSIDE_VALIDITY.into(),
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "the endpoint's certificate is not valid for the host name in the URL; check the URL".into()
+        }
+        CertificateError::UnknownIssuer => {
+            "the endpoint's certificate is not signed by a CA in this server's system trust store; if it is an X509-SVID, run \
+             `carrack bundle federate` with --spiffe-id and --bundle"
+                .into()
+        }
+        _ => "the endpoint's certificate or its handshake signature is invalid; inspect it with `openssl s_client -showcerts`".into(),
+    }
 }

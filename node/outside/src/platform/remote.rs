@@ -46,11 +46,12 @@ impl Remote {
 
     /// A client for public documents such as key sets. It follows redirects, so it must never send a bearer token.
     pub fn redirecting_client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
-        let policy = Policy::custom(|attempt| match check_redirect(attempt.previous(), attempt.url()) {
-            Ok(()) => attempt.follow(),
-            Err(reason) => attempt.error(reason),
-        });
-        self.build_client(timeout, policy)
+        self.build_client(timeout, redirect_policy(check_redirect))
+    }
+
+    /// A client for a SPIFFE bundle endpoint with the `https_web` profile.
+    pub fn bundle_client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
+        self.build_client(timeout, bundle_redirects())
     }
 
     fn build_client(&self, timeout: Duration, redirects: Policy) -> Result<reqwest::Client, String> {
@@ -70,6 +71,40 @@ impl Remote {
         };
         builder.build().map_err(|error| chain_of(&error))
     }
+}
+
+/// Checks the URL of a SPIFFE bundle endpoint (SPIFFE Federation sections 5.2.1.1 and 5.2.2.1).
+/// Plain HTTP on loopback is allowed unless the endpoint must present an SVID.
+pub fn check_bundle_url(url: &str, requires_svid: bool) -> Result<(), String> {
+    let url = Url::parse(url).map_err(|error| format!("the URL is refused: {error}"))?;
+    if url.scheme() != "https" && (requires_svid || !is_loopback_http(&url)) {
+        Err("the URL must begin with https://".into())
+    } else if has_userinfo(&url) {
+        Err("the URL of a bundle endpoint must not contain a user name or password".into())
+    } else {
+        Ok(())
+    }
+}
+
+/// Follows a redirect only to a valid bundle endpoint URL.
+pub fn bundle_redirects() -> Policy {
+    redirect_policy(|previous, target| {
+        if has_userinfo(target) {
+            return Err("the server redirected to a URL with a user name or password".into());
+        }
+        check_redirect(previous, target)
+    })
+}
+
+fn redirect_policy(check: fn(&[Url], &Url) -> Result<(), String>) -> Policy {
+    Policy::custom(move |attempt| match check(attempt.previous(), attempt.url()) {
+        Ok(()) => attempt.follow(),
+        Err(reason) => attempt.error(reason),
+    })
+}
+
+fn has_userinfo(url: &Url) -> bool {
+    !url.username().is_empty() || url.password().is_some()
 }
 
 fn is_loopback_http(url: &Url) -> bool {
@@ -108,6 +143,20 @@ pub async fn body_of(mut answer: reqwest::Response, bytes_max: usize) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bundle_urls_use_https_without_userinfo() {
+        for (url, for_web, for_spiffe) in [
+            ("https://a.example:8443/bundle?a=b", true, true),
+            ("http://localhost/bundle", true, false),
+            ("http://a.example/bundle", false, false),
+            ("https://user@a.example/bundle", false, false),
+            ("https://:password@a.example/bundle", false, false),
+        ] {
+            let accepted = [false, true].map(|requires_svid| check_bundle_url(url, requires_svid).is_ok());
+            assert_eq!(accepted, [for_web, for_spiffe], "{url}");
+        }
+    }
 
     #[test]
     fn redirects_never_downgrade_to_http() {

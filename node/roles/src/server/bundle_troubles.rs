@@ -1,4 +1,4 @@
-//! When each bundle of another trust domain is asked for again, and why it was not renewed the last time.
+//! The result of this server's last fetch of each federated bundle, and the time of the next one.
 
 use std::{
     collections::BTreeMap,
@@ -6,106 +6,82 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{
-    State,
-    plan::renew::LOOK_AGAIN,
-    spiffe::TrustDomain,
-    trust::{BundleEndpoint, FederatedBundle},
-};
+use carrack_authority::{State, spiffe::TrustDomain, trust::FederatedBundle};
 use tokio::time::Instant;
 
-/// What the server that leads knows of them.
+/// The last fetch of each federated bundle. It is kept in memory only.
 #[derive(Default)]
-pub struct BundleTroubles(Mutex<BTreeMap<TrustDomain, Asked>>);
+pub struct BundleTroubles(Mutex<BTreeMap<TrustDomain, LastFetch>>);
 
-struct Asked {
-    next: Instant,
-    /// Where, and what it came to, or else by which bundle: who replaces either wants to know at once how it is with the new one.
-    endpoint: BundleEndpoint,
-    document: String,
-    trouble: Option<String>,
+pub(crate) struct LastFetch {
+    /// The record after the fetch. The result does not apply once its endpoint or document is replaced.
+    pub(crate) bundle: Arc<FederatedBundle>,
+    /// A follower does not store the result, so a new leader fetches again at once.
+    pub(crate) was_leader: bool,
+    pub(crate) next: Instant,
+    pub(crate) error: Option<String>,
 }
 
-impl Asked {
-    fn is_about(&self, bundle: &FederatedBundle) -> bool {
-        bundle.endpoint.as_ref() == Some(&self.endpoint) && bundle.document == self.document
+impl LastFetch {
+    fn applies_to(&self, bundle: &FederatedBundle) -> bool {
+        let own = &self.bundle;
+        (own.created, &own.endpoint, &own.document) == (bundle.created, &bundle.endpoint, &bundle.document)
     }
-}
-
-/// What to do next.
-pub enum Due {
-    /// Ask for this one, there.
-    Now(Arc<FederatedBundle>, BundleEndpoint),
-    /// Wait.
-    In(Duration),
 }
 
 impl BundleTroubles {
-    /// Why this one was not renewed.
+    /// The error of the last fetch of this bundle.
     pub fn of(&self, bundle: &FederatedBundle) -> Option<String> {
-        let all = self.lock();
-        all.get(&bundle.trust_domain).filter(|asked| asked.is_about(bundle)).and_then(|asked| asked.trouble.clone())
+        self.lock().get(&bundle.trust_domain).filter(|last| last.applies_to(bundle))?.error.clone()
     }
 
-    pub fn due(&self, state: &State) -> Due {
+    /// The time until the next fetch of this bundle. Zero means that it is due.
+    pub(crate) fn due_in(&self, bundle: &FederatedBundle, is_leader: bool) -> Duration {
+        let all = self.lock();
+        let last =
+            all.get(&bundle.trust_domain).filter(|last| last.applies_to(bundle) && (last.was_leader || !is_leader));
+        last.map_or(Duration::ZERO, |last| last.next.saturating_duration_since(Instant::now()))
+    }
+
+    pub(crate) fn record(&self, fetch: LastFetch) {
+        self.lock().insert(fetch.bundle.trust_domain.clone(), fetch);
+    }
+
+    pub(crate) fn forget_deleted(&self, state: &State) {
         self.lock().retain(|trust_domain, _| state.federated_bundle(trust_domain).is_some());
-        let mut pause = LOOK_AGAIN;
-        for bundle in state.federated_bundles() {
-            let Some(endpoint) = &bundle.endpoint else { continue };
-            match self.pause_of(bundle) {
-                Some(left) => pause = pause.min(left),
-                None => return Due::Now(bundle.clone(), endpoint.clone()),
-            }
-        }
-        Due::In(pause)
     }
 
-    /// How long it is until this one is asked for again; `None`: it is now.
-    fn pause_of(&self, bundle: &FederatedBundle) -> Option<Duration> {
-        let all = self.lock();
-        let asked = all.get(&bundle.trust_domain).filter(|asked| asked.is_about(bundle))?;
-        Some(asked.next.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
-    }
-
-    /// It was asked for there, is this one now, and is asked for again after `pace`.
-    pub fn asked(
-        &self,
-        trust_domain: TrustDomain,
-        endpoint: BundleEndpoint,
-        document: String,
-        pace: Duration,
-        trouble: Option<String>,
-    ) {
-        self.lock().insert(trust_domain, Asked { next: Instant::now() + pace, endpoint, document, trouble });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<TrustDomain, Asked>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TrustDomain, LastFetch>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{id::Revision, time::Timestamp, trust::BundleProfile};
+    use carrack_authority::{
+        id::Revision,
+        time::Timestamp,
+        trust::{BundleEndpoint, BundleProfile},
+    };
 
     use super::*;
 
     #[test]
-    fn a_bundle_that_somebody_has_replaced_is_asked_for_at_once() {
-        let endpoint = BundleEndpoint { url: "https://a.example/bundle".into(), profile: BundleProfile::Web };
+    fn a_replaced_bundle_or_a_new_leader_causes_a_fetch() {
         let bundle = |document: &str| FederatedBundle {
             trust_domain: "a.example".parse().unwrap(),
             document: document.into(),
-            endpoint: Some(endpoint.clone()),
+            endpoint: Some(BundleEndpoint { url: "https://a.example/bundle".into(), profile: BundleProfile::Web }),
             came_at: Timestamp::EPOCH,
             created: Revision(1),
             modified: Revision(1),
         };
         let troubles = BundleTroubles::default();
-        let (wrong, right) = (bundle("wrong"), bundle("right"));
-        let why = Some("UnknownIssuer".to_owned());
-        troubles.asked(wrong.trust_domain.clone(), endpoint.clone(), wrong.document.clone(), LOOK_AGAIN, why.clone());
-        assert!(troubles.pause_of(&wrong).is_some() && troubles.pause_of(&right).is_none());
-        assert_eq!((troubles.of(&wrong), troubles.of(&right)), (why, None));
+        let (old, new) = (Arc::new(bundle("old")), bundle("new"));
+        let (next, error) = (Instant::now() + Duration::from_secs(3600), Some("unreachable".to_owned()));
+        troubles.record(LastFetch { bundle: old.clone(), was_leader: false, next, error: error.clone() });
+        assert!(!troubles.due_in(&old, false).is_zero());
+        assert!(troubles.due_in(&old, true).is_zero() && troubles.due_in(&new, false).is_zero());
+        assert_eq!((troubles.of(&old), troubles.of(&new)), (error, None));
     }
 }
