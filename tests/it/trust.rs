@@ -80,7 +80,7 @@ fn a_jwt_svid_is_signed_by_a_key_that_every_datacenter_publishes_and_outlives_it
 }
 
 /// An agent with a socket, at which programs of this user are these services.
-fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> Agent {
+pub(crate) fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> Agent {
     let manage = |arguments: &[&str]| cluster.carrack(arguments);
     let token = manage(&["token", "agent", "--node", "n1", "--format", "json"]).expect_json();
     let mut agent = Agent::new("n1", directory);
@@ -95,7 +95,7 @@ fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> Agent {
     agent
 }
 
-fn asked<T>(message: T) -> Request<T> {
+pub(crate) fn asked<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
     request
