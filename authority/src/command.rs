@@ -20,6 +20,7 @@ use crate::{
     login::{AuthMethod, BindingRule},
     member::{Addresses, AdmitServer, JoinToken, Member, ServerCertificate, ServerCertificateRequest},
     outside::{OutsideProvider, RequestedRoot},
+    partners::BundleHost,
     root::{Bridge, Ca, NewRoot, SealedKey},
     rotation::{RotationControl, RotationRequest, Standing},
     spiffe::{Name, TrustDomain, service_name},
@@ -558,4 +559,11 @@ pub enum Command {
     },
     /// Adds up who has talked to whom.
     NoteFlows(Vec<Seen>),
+    /// Records whether partners poll a server or a secondary datacenter for the trust bundle.
+    AnnounceRefreshHint {
+        /// The server or datacenter.
+        host: BundleHost,
+        /// The refresh hint that it publishes, or `None` if it is not polled.
+        refresh_hint: Option<Duration>,
+    },
 }

@@ -79,6 +79,10 @@ pub const NAMESPACE_CLEANUP: FeatureLevel = THIRD;
 pub const UPGRADE_REVISIONS: FeatureLevel = THIRD;
 /// Every server decodes the escapes in selectors, so a selector written from here on was meant that way.
 pub const SELECTOR_ESCAPES: FeatureLevel = THIRD;
+/// The servers and datacenters that partners poll are recorded, and an operator can skip a rotation's partner wait.
+pub const PARTNER_WAIT: FeatureLevel = THIRD;
+/// The state machine refuses new JWT keys of a compromised server.
+pub const COMPROMISED_JWT_KEYS: FeatureLevel = THIRD;
 /// The source of an intention can be an identity of a federated trust domain.
 pub const FOREIGN_SOURCES: FeatureLevel = THIRD;
 
@@ -99,6 +103,7 @@ const LATER: Later = &[
     ("Resource", "Namespace", NAMESPACES),
     ("RotationCause", "FollowsProvider", OUTSIDE_ROOTS),
     ("RotationCause", "NotYetValid", CLOCKS),
+    ("RotationControl", "SkipPartnerWait", PARTNER_WAIT),
     ("Scope", "In", NAMESPACES),
     ("SpiffePath", "Account", PROXIES),
     ("WatchKey", "FeatureLevel", UPGRADE_REVISIONS),
@@ -197,6 +202,7 @@ impl Command {
             | Self::PutFederatedBundle { .. }
             | Self::DeleteFederatedBundle { .. } => TRUST,
             Self::NoteFlows(_) => FLOWS,
+            Self::AnnounceRefreshHint { .. } => PARTNER_WAIT,
         }
     }
 }
@@ -258,6 +264,7 @@ impl StateRecord {
             Self::OutsideProvider(_) | Self::RequestedRoot(_) => OUTSIDE_ROOTS,
             Self::JwtKey(_) | Self::FederatedBundle(_) | Self::BundleVersion(_) => TRUST,
             Self::Flow(_) => FLOWS,
+            Self::PartnerPolling(_) => PARTNER_WAIT,
         }
     }
 }

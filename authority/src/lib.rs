@@ -19,6 +19,7 @@ pub mod login;
 pub mod member;
 pub mod outcome;
 pub mod outside;
+pub mod partners;
 pub mod plan;
 pub mod planted;
 pub mod revocation;

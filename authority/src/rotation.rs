@@ -184,6 +184,8 @@ pub enum RotationControl {
     Resume,
     /// It goes on without those that do not answer.
     Force,
+    /// It activates its root without waiting for partners to fetch it.
+    SkipPartnerWait,
 }
 
 /// What a retired root leaves in a datacenter: set when issuing flips away from it.

@@ -19,6 +19,7 @@ mod members;
 mod namespaces;
 mod one_time_tokens;
 mod outside;
+mod partners;
 mod readers;
 mod records;
 mod refused_roots;
@@ -65,6 +66,7 @@ use crate::{
     member::{JoinToken, Member, RemovedMember},
     outcome::{Applied, Outcome, Rejection, WatchKey},
     outside::{OutsideProvider, RequestedRoot},
+    partners::PartnerPolling,
     planted::{self, Bug},
     revocation::{Revocations, RevokedIssuers},
     root::{Ca, RootSet},
@@ -197,6 +199,7 @@ pub struct State {
     compromised: OrdMap<(Name, NodeId), Arc<CompromisedServer>>,
     /// How often the root is rotated by itself.
     rotation_period: Option<Duration>,
+    partner_polling: Arc<PartnerPolling>,
     /// What this datacenter left under its retired roots.
     fences: OrdMap<KeyId, Fence>,
     tainted: OrdMap<KeyId, TaintedRoot>,
@@ -375,6 +378,9 @@ impl State {
             Command::PutFederatedBundle { expected, bundle } => self.put_federated_bundle(change, *expected, bundle),
             Command::DeleteFederatedBundle { trust_domain } => self.delete_federated_bundle(change, trust_domain),
             Command::NoteFlows(seen) => self.note_flows(change, seen),
+            Command::AnnounceRefreshHint { host, refresh_hint } => {
+                self.announce_refresh_hint(change, proposer, host, *refresh_hint)
+            }
         }
     }
 

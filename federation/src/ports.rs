@@ -106,6 +106,8 @@ pub struct Announcement {
     pub deleted_namespaces: Vec<Name>,
     /// The keys of JWT-SVIDs that it publishes, of those that wait for its word.
     pub jwt_keys: Vec<KeyId>,
+    /// The longest refresh hint among its servers that partners poll.
+    pub refresh_hint: Option<Duration>,
 }
 
 /// A table that is followed.

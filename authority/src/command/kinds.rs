@@ -80,6 +80,7 @@ impl Command {
             | Self::DeleteJwtKey { .. }
             | Self::PutFederatedBundle { .. }
             | Self::DeleteFederatedBundle { .. }
+            | Self::AnnounceRefreshHint { .. }
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -121,6 +122,7 @@ impl Command {
                 | Self::SetRotationPeriod { .. }
                 | Self::AnnounceStanding { .. }
                 | Self::AnnounceReader { .. }
+                | Self::AnnounceRefreshHint { .. }
                 | Self::DeleteRequestedRoot { .. }
                 | Self::PublishJwtKey(_)
                 | Self::ConfirmJwtKey { .. }

@@ -3,9 +3,11 @@
 pub mod acknowledge;
 pub mod compromise;
 pub mod initialize;
+pub mod jwt_key;
 pub mod members;
 pub mod merge_intentions;
 pub mod namespaces;
+pub mod partner_wait;
 pub mod reissue;
 pub mod renew;
 pub mod rotate;

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
+use super::partner_wait::wait_ends_at;
 use crate::{
     State,
     id::{KeyId, NodeId, Revision},
@@ -87,6 +88,11 @@ pub enum Waits {
     },
     /// Nobody has answered for `ack_timeout`: an operator decides.
     Decision,
+    /// Partners may not have fetched the new root yet.
+    Partners {
+        /// The end of the wait.
+        until: Timestamp,
+    },
 }
 
 /// What this datacenter has not yet.
@@ -141,8 +147,19 @@ pub struct Next {
     pub waits: Vec<Waits>,
 }
 
+impl Next {
+    /// The end of the partner wait, while the rotation is in it.
+    pub fn partner_wait_until(&self) -> Option<Timestamp> {
+        self.waits.iter().find_map(|waits| match waits {
+            Waits::Partners { until } => Some(*until),
+            _ => None,
+        })
+    }
+}
+
 /// The next step of the rotation under way. `absent`: the servers of this datacenter that have not answered their leader for a while.
-pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Next {
+/// `own_hint` is this server's refresh hint if partners poll it.
+pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint: Option<Duration>) -> Next {
     let Some(rotation) = state.rotation() else { return Next::default() };
     if let Some((provider, key_kind)) = &rotation.to_make {
         let (provider, key_kind) = (provider.clone(), *key_kind);
@@ -159,7 +176,7 @@ pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Next 
     if let Some(signed_by) = active.filter(|_| rotation.is_bridged && root.bridge.is_none()) {
         return step(Rotate::Bridge { root: root.made.id, expected: root.modified, signed_by });
     }
-    let waits = before_activation(state, now, rotation, root, absent);
+    let waits = before_activation(state, now, rotation, root, absent, own_hint);
     if waits.is_empty() {
         return step(Rotate::Activate { root: root.made.id, expected: root.modified, expected_active: active });
     }
@@ -176,6 +193,7 @@ fn before_activation(
     rotation: &Rotation,
     root: &Root,
     absent: &BTreeSet<NodeId>,
+    own_hint: Option<Duration>,
 ) -> Vec<Waits> {
     let is_waived = rotation.is_forced || planted::is(Bug::ActivatedUnacknowledged);
     let mut here = lacks_here(state, root, absent);
@@ -199,6 +217,10 @@ fn before_activation(
         if is_decidable && rotation.began_at.plus(rotation.ack_timeout) <= now {
             waits.push(Waits::Decision);
         }
+    }
+    if !rotation.is_forced && !planted::is(Bug::PartnerWaitSkipped) {
+        let until = wait_ends_at(state, rotation, root, own_hint).filter(|until| now < *until);
+        waits.extend(until.map(|until| Waits::Partners { until }));
     }
     if rotation.is_paused {
         waits.push(Waits::Paused);

@@ -5,6 +5,7 @@ use crate::{
     agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
     outcome::{Outcome, Rejection, WatchKey},
+    partners::BundleHost,
     root::Ca,
 };
 
@@ -53,6 +54,9 @@ impl State {
                 return Err(Rejection::Conflict { what, expected: bundle, found: told.bundle });
             }
         }
+        self.note_root_arrival(change, &BundleHost::Server(node), |state, root| {
+            bundle >= root.created && !state.has_acknowledged(node, root)
+        });
         let (lagging, told_at, modified) = (lagging.clone(), change.now, change.revision());
         self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });
         change.touch(WatchKey::Acknowledgements);

@@ -39,6 +39,7 @@ impl State {
         Arc::make_mut(&mut self.clock).set_back(self.now, to);
         (self.now, change.now) = (to, to);
         self.forget_what_was_heard_later(to);
+        self.restart_partner_wait(change);
         change.touch(WatchKey::Cluster);
         Ok(Outcome::Done)
     }

@@ -19,6 +19,7 @@ use crate::{
     levels::{RIGHTS, readers::Reader},
     member::ADDRESS_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
+    partners::BundleHost,
     planted::{self, Bug},
     root::ROOTS_MAX,
     spiffe::Name,
@@ -324,6 +325,7 @@ impl State {
         match self.datacenters.remove(name) {
             Some(gone) => {
                 self.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
+                self.forget_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
                 self.forget_publisher(change, name);
                 change.touch(WatchKey::Datacenters);
             }

@@ -69,6 +69,7 @@ impl State {
             | Command::SetRotationPeriod { .. }
             | Command::AnnounceStanding { .. }
             | Command::AnnounceReader { .. }
+            | Command::AnnounceRefreshHint { .. }
             | Command::RecordClocks { .. }
             | Command::SetTimeBack { .. }
             | Command::DeleteUnusedToken { .. }

@@ -13,6 +13,7 @@ use crate::{
         RECIPIENT_BYTES_MAX, REMOVED_MEMBERS_MAX, RemovedMember, ServerCertificate, ServerCertificateRequest,
     },
     outcome::{Outcome, Rejection, WatchKey},
+    partners::BundleHost,
     planted::{self, Bug},
     root::RootPhase,
 };
@@ -265,6 +266,7 @@ impl State {
         self.retire_issuers_of(change, node);
         self.retire_own_jwt_keys(change, node);
         self.forget_acknowledgement(change, node);
+        self.forget_refresh_hint(&BundleHost::Server(node));
         change.touch(WatchKey::Members);
         Ok(Outcome::Done)
     }

@@ -24,6 +24,7 @@ use crate::{
     member::{JoinToken, Member, RemovedMember},
     outcome::WatchKey,
     outside::{OutsideProvider, RequestedRoot},
+    partners::PartnerPolling,
     planted::{self, Bug},
     revocation::{Revocation, RevokedIssuer},
     root::{Ca, Root, RootPhase},
@@ -175,6 +176,8 @@ pub enum StateRecord {
     Flow(Arc<Flow>),
     /// The entry that removed a server.
     RemovedBy(NodeId, Revision),
+    /// The state of the partner wait.
+    PartnerPolling(Arc<PartnerPolling>),
 }
 
 /// Records that are no state.
@@ -209,6 +212,7 @@ impl State {
     /// The state's records, the head first, each table in its own order: equal states give equal records.
     pub fn to_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
+        let polling = Some(&self.partner_polling).filter(|polling| ***polling != PartnerPolling::default());
         // Boxed: a chain of fifty iterators is a type of 18 KB, slow to compile, and each record passes all of its links.
         let tables: Vec<Box<dyn Iterator<Item = StateRecord> + Send + '_>> = vec![
             Box::new(std::iter::once(self.head_record())),
@@ -276,6 +280,7 @@ impl State {
             Box::new(self.bundle_version.map(StateRecord::BundleVersion).into_iter()),
             Box::new(self.flows.all().cloned().map(StateRecord::Flow)),
             Box::new(self.removed_by.iter().map(|(node, entry)| StateRecord::RemovedBy(*node, *entry))),
+            Box::new(polling.cloned().map(StateRecord::PartnerPolling).into_iter()),
         ];
         tables.into_iter().flatten()
     }
@@ -430,6 +435,10 @@ impl State {
                 once("the number of the bundle", self.bundle_version.replace(version))
             }
             StateRecord::Flow(flow) => once("who talks to whom", self.flows.put(Arc::unwrap_or_clone(flow))),
+            StateRecord::PartnerPolling(polling) => {
+                let former = std::mem::replace(&mut self.partner_polling, polling);
+                once("the partner wait", Some(former).filter(|former| **former != PartnerPolling::default()))
+            }
             StateRecord::PrimaryHalted(is_halted) => {
                 self.is_primary_halted = is_halted;
                 Ok(())

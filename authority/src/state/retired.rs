@@ -12,6 +12,7 @@ use crate::{
     issuer::IssuerPhase,
     levels::{FORGOTTEN_ACTIVATIONS, ROTATIONS},
     outcome::{Outcome, Rejection, WatchKey},
+    partners::BundleHost,
     planted::{self, Bug},
     revocation::REASON_BYTES_MAX,
     root::{Ca, ROOTS_MAX, Root, RootPhase},
@@ -200,6 +201,10 @@ impl State {
             let (expected, found) = (Revision(standing.activation), Revision(former.standing.activation));
             return Err(Rejection::Conflict { what, expected, found });
         }
+        self.note_root_arrival(change, &BundleHost::Datacenter(name.clone(), *cluster), |state, root| {
+            let has_root = |standing: &Standing| standing.of_root(&root.made.id).is_some();
+            has_root(standing) && !state.standing_of(name).is_some_and(|former| has_root(&former.standing))
+        });
         let heard = HeardStanding { standing: standing.clone(), heard_at: change.now };
         self.standings.insert(name.clone(), Arc::new(heard));
         change.touch(WatchKey::Rotation);

@@ -227,6 +227,10 @@ impl State {
             RotationControl::Pause => changed.is_paused = true,
             RotationControl::Resume => changed.is_paused = false,
             RotationControl::Force => (changed.is_forced, changed.is_paused) = (true, false),
+            RotationControl::SkipPartnerWait => {
+                Arc::make_mut(&mut self.partner_polling).skipped = Some(id);
+                change.touch(WatchKey::Rotation);
+            }
         }
         if changed != *rotation {
             self.put_rotation(change, changed);

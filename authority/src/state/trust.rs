@@ -13,7 +13,7 @@ use crate::{
     command::Command,
     federation::{Page, Table},
     id::{Digest, KeyId, NodeId, Revision},
-    levels::TRUST,
+    levels::{COMPROMISED_JWT_KEYS, TRUST},
     outcome::{Outcome, Rejection, WatchKey},
     root::Ca,
     spiffe::{Name, SPIFFE_ID_BYTES_MAX, TrustDomain},
@@ -50,6 +50,15 @@ impl State {
         self.federated_bundles.get(&FederatedBundle::key_of(trust_domain))
     }
 
+    /// Refuses a compromised server, which would otherwise replace the keys that its revocation deleted.
+    pub fn check_may_publish_jwt_key(&self, datacenter: &Name, node: NodeId) -> Result<(), Rejection> {
+        if self.compromised.contains_key(&(datacenter.clone(), node)) {
+            let what = format!("a JWT key for server {node} of {datacenter}");
+            return Err(check::invalid(what, "an operator has revoked the server"));
+        }
+        Ok(())
+    }
+
     pub(super) fn publish_jwt_key(
         &mut self,
         change: &mut Change,
@@ -68,6 +77,9 @@ impl State {
             self.found_member(node)?;
         } else if !self.has_told_of(datacenter, node) {
             return Err(check::not_found(format!("server {node} among those of the datacenter `{datacenter}`")));
+        }
+        if self.supports(COMPROMISED_JWT_KEYS) {
+            self.check_may_publish_jwt_key(datacenter, node)?;
         }
         if !signs_jwts(wanted.public_key.kind) {
             let kind = wanted.public_key.kind;

@@ -412,7 +412,8 @@ impl<'a> Chooser<'a> {
             let root = Box::new(new_root(of, START.minus(DAY), Some(sealed)));
             return Command::PublishRotationRoot { rotation: id, expected, root };
         };
-        let controls = [RotationControl::Pause, RotationControl::Resume, RotationControl::Force];
+        let controls =
+            [RotationControl::Pause, RotationControl::Resume, RotationControl::Force, RotationControl::SkipPartnerWait];
         match self.below(6) {
             0 => Command::RollBack { rotation: id },
             1 => Command::ControlRotation { rotation: id, control: self.of(&controls) },

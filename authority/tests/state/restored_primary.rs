@@ -82,7 +82,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     }
     acknowledge(&mut copy);
     issuer_under(&mut copy, "another root", "another issuer");
-    assert_eq!(rotate(&copy, copy.now(), &BTreeSet::new()).waits, Vec::<Waits>::new());
+    assert_eq!(rotate(&copy, copy.now(), &BTreeSet::new(), None).waits, Vec::<Waits>::new());
     let command = activate(&copy, "another root");
     done(&mut copy, command);
     assert_eq!(phases(&copy), [("active", 5), ("retired", 1)]);

@@ -52,7 +52,7 @@ pub(crate) fn phases(state: &State) -> Vec<(&'static str, u64)> {
 }
 
 /// A rotation begins, and its root has its bridge.
-fn prepare(state: &mut State) {
+pub(crate) fn prepare(state: &mut State) {
     done(state, start_rotation("root 1"));
     for step in [publish_rotation_root, bridge_to] {
         let command = step(state, "root 2");
@@ -62,7 +62,7 @@ fn prepare(state: &mut State) {
 
 /// What the plan would do now, as a command where it needs nobody else's key.
 pub(crate) fn planned(state: &State) -> Option<Command> {
-    Some(match rotate(state, state.now(), &nobody()).step? {
+    Some(match rotate(state, state.now(), &nobody(), None).step? {
         Rotate::MakeRoot { .. } => publish_rotation_root(state, "root 2"),
         Rotate::Bridge { .. } => bridge_to(state, "root 2"),
         Rotate::Activate { root, expected, expected_active } => {
@@ -144,7 +144,7 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
 #[test]
 fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
     let mut state = issuing();
-    assert_eq!(rotate(&state, state.now(), &nobody()), carrack_authority::plan::rotate::Next::default());
+    assert_eq!(rotate(&state, state.now(), &nobody(), None), carrack_authority::plan::rotate::Next::default());
     done(&mut state, start_rotation("root 1"));
     let mut steps = Vec::new();
     while let Some(command) = planned(&state) {
@@ -152,14 +152,14 @@ fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
         done(&mut state, command);
     }
     assert_eq!(steps, ["PublishRotationRoot", "BridgeRoot"]);
-    let waits = rotate(&state, state.now(), &nobody()).waits;
+    let waits = rotate(&state, state.now(), &nobody(), None).waits;
     let servers = vec![name("a")];
     let agents = LacksHere::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
     assert_eq!(waits, [agents, LacksHere::Issuers { servers: servers.clone() }].map(Waits::Here));
     acknowledge(&mut state);
-    assert_eq!(rotate(&state, state.now(), &nobody()).waits, [Waits::Here(LacksHere::Issuers { servers })]);
+    assert_eq!(rotate(&state, state.now(), &nobody(), None).waits, [Waits::Here(LacksHere::Issuers { servers })]);
     issuer_under(&mut state, "root 2", "issuer 2");
-    assert!(matches!(rotate(&state, state.now(), &nobody()).step, Some(Rotate::Activate { .. })));
+    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(Rotate::Activate { .. })));
     while let Some(command) = planned(&state) {
         done(&mut state, command);
     }
@@ -182,12 +182,12 @@ fn a_server_that_is_away_is_not_waited_for_and_force_waives_agents_alone() {
     prepare(&mut state);
     acknowledge(&mut state);
     issuer_under(&mut state, "root 2", "issuer 2");
-    let waits = rotate(&state, state.now(), &nobody()).waits;
+    let waits = rotate(&state, state.now(), &nobody(), None).waits;
     assert_eq!(waits.len(), 2, "{waits:?}");
-    assert!(rotate(&state, state.now(), &[node].into()).waits.is_empty());
+    assert!(rotate(&state, state.now(), &[node].into(), None).waits.is_empty());
     let rotation = state.rotation().unwrap().id;
     done(&mut state, Command::ControlRotation { rotation, control: RotationControl::Force });
-    let waits = rotate(&state, state.now(), &nobody()).waits;
+    let waits = rotate(&state, state.now(), &nobody(), None).waits;
     assert_eq!(
         waits,
         [Waits::Here(LacksHere::Issuers { servers: vec![name("b")] })],
@@ -195,7 +195,7 @@ fn a_server_that_is_away_is_not_waited_for_and_force_waives_agents_alone() {
     );
 }
 
-fn standing(activation: u64, edit: impl FnOnce(&mut Standing), of: &State) -> Command {
+pub(crate) fn standing(activation: u64, edit: impl FnOnce(&mut Standing), of: &State) -> Command {
     let mut standing = of.own_standing(|_| false);
     standing.activation = activation;
     edit(&mut standing);
@@ -209,7 +209,7 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     prepare(&mut state);
     acknowledge(&mut state);
     issuer_under(&mut state, "root 2", "issuer 2");
-    let lacks = |state: &State| match &*rotate(state, state.now(), &nobody()).waits {
+    let lacks = |state: &State| match &*rotate(state, state.now(), &nobody(), None).waits {
         [Waits::Datacenter { lacks, .. }] => Some(*lacks),
         [] => None,
         waits => panic!("{waits:?}"),
@@ -225,7 +225,7 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     done(&mut state, told);
     assert_eq!(lacks(&state), Some(Lacks::Issuers));
     let late = state.now().plus(DAY);
-    assert!(rotate(&state, late, &nobody()).waits.contains(&Waits::Decision));
+    assert!(rotate(&state, late, &nobody(), None).waits.contains(&Waits::Decision));
     let told = standing(1, |_| {}, &state);
     done(&mut state, told);
     assert_eq!(lacks(&state), None);
@@ -233,7 +233,10 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     done(&mut state, command);
     assert_eq!(lacks(&state), Some(Lacks::Activation));
     let unheard = state.now().plus(carrack_authority::rotation::UNHEARD_AFTER);
-    assert!(matches!(rotate(&state, unheard, &nobody()).step, Some(Rotate::Finish { .. })), "it cannot be reached");
+    assert!(
+        matches!(rotate(&state, unheard, &nobody(), None).step, Some(Rotate::Finish { .. })),
+        "it cannot be reached"
+    );
     let told = standing(9, |_| {}, &state);
     assert!(refused(&mut state, told).contains("the last activation is 2"));
     let told = standing(2, |_| {}, &state);
@@ -442,11 +445,11 @@ fn a_rotation_gives_up_waiting_for_those_who_are_slow_to_follow() {
     }
     let told = standing(1, |_| {}, &state);
     done(&mut state, told);
-    assert_eq!(rotate(&state, state.now(), &nobody()).step, None);
+    assert_eq!(rotate(&state, state.now(), &nobody(), None).step, None);
     let late = state.now().plus(DAY);
     let told = standing(1, |it| it.lagging = 1, &state);
     assert_eq!(propose(&mut state, late, told), Outcome::Done);
-    assert!(matches!(rotate(&state, late, &nobody()).step, Some(Rotate::Finish { .. })));
+    assert!(matches!(rotate(&state, late, &nobody(), None).step, Some(Rotate::Finish { .. })));
 }
 
 #[test]
@@ -472,7 +475,7 @@ fn a_root_of_the_operators_own_is_published_as_the_rotation_begins() {
     assert!(refused(&mut state, begin(WantedRoot::Supplied(stranger))).contains("other recipients"));
     done(&mut state, begin(WantedRoot::Supplied(own())));
     assert_eq!(phases(&state), [("active", 1), ("prepared", 0)]);
-    assert!(matches!(rotate(&state, state.now(), &nobody()).step, Some(Rotate::Bridge { .. })));
+    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(Rotate::Bridge { .. })));
 }
 
 /// Lets a secondary hear all of the primary's roots.

@@ -475,6 +475,7 @@ impl Machine {
             reads: state.feature_level(),
             deleted_namespaces: state.namespaces_to_confirm(),
             jwt_keys: state.jwt_keys_to_confirm(),
+            refresh_hint: state.longest_refresh_hint(),
         };
         if self.announcing.is_due(now, verdict, |told, at| (*told == to_tell).then(|| at + TOLD_EVERY)) {
             verdict.actions.push(Action::Announce(to_tell));

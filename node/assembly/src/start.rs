@@ -281,6 +281,8 @@ impl Parts {
             svids: self.svids(opened, channels),
             bundle_troubles: Arc::default(),
             bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(OwnLeaf::of_server())),
+            refresh_hint: self.config.bundle.refresh_hint,
+            polled_refresh_hint: self.config.polled_refresh_hint(),
             traffic: Traffic::default(),
             identity: ServerIdentityInfo {
                 cluster: identity.cluster,

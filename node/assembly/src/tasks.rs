@@ -31,11 +31,13 @@ use carrack_roles::{
         connected::tell_others,
         context::Context,
         join_primary::JoinPrimaryTask,
+        jwt_key_task::JwtKeyTask,
         leaderless::LeaderlessTask,
         observe::observe,
         own_issuer::OwnIssuerTask,
         own_leaf::OwnLeafTask,
         own_record::OwnRecordTask,
+        refresh_hint::RefreshHintTask,
         secondary::follow_primary,
         silence,
         space::SpaceTask,
@@ -74,6 +76,7 @@ impl Parts {
         for leaf in of_linkerd.into_iter().chain(&context.bundle_leaf) {
             all.push(Arc::new(OwnLeafTask { context: context.clone(), leaf: leaf.clone() }));
         }
+        all.push(Arc::new(JwtKeyTask::new(context.clone())));
         all.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),
             clock: opened.clock.tls(),
@@ -122,6 +125,7 @@ impl Parts {
                 providers: context.providers.clone(),
                 entropy: self.ports.entropy.clone(),
                 presence: context.presence.clone(),
+                polled_refresh_hint: context.polled_refresh_hint,
             }),
             Arc::new(WatchProviderTask { replica: replica.clone(), providers: context.providers.clone() }),
             Arc::new(PruneTask { replica: replica.clone(), providers: context.providers.clone() }),
@@ -141,6 +145,11 @@ impl Parts {
                 replica: replica.clone(),
                 keys: keys.clone(),
                 transport: transport.clone(),
+            }),
+            Arc::new(RefreshHintTask {
+                node: identity.node,
+                refresh_hint: context.polled_refresh_hint,
+                replica: replica.clone(),
             }),
             Arc::new(LeaderlessTask {
                 replica: replica.clone(),

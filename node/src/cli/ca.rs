@@ -96,7 +96,11 @@ pub enum CaCommand {
     /// Pause the rotation before it activates the new root
     Pause,
     /// Resume the paused rotation
-    Resume,
+    Resume {
+        /// Also stop waiting for federated trust domains to fetch the new root
+        #[arg(long)]
+        skip_partner_wait: bool,
+    },
     /// Roll back the rotation under way, or the last one. Repeating the command changes nothing more
     Rollback {
         /// The rotation's number, as `carrack ca status` shows it; it may itself be a rollback
@@ -176,8 +180,8 @@ impl CaCommand {
             Self::Unhalt => halt(false, client, output).await,
             Self::Rotate(arguments) => rotation::rotate(arguments, client, output).await,
             Self::Status { watch, probes } => rotation_status::status(*watch, probes, client, output).await,
-            Self::Pause => rotation::steer("pause", client, output).await,
-            Self::Resume => rotation::steer("resume", client, output).await,
+            Self::Pause => rotation::pause(client, output).await,
+            Self::Resume { skip_partner_wait } => rotation::resume(*skip_partner_wait, client, output).await,
             Self::Rollback { rotation } => rollback::run(*rotation, client, output).await,
             Self::Taint { root, reason } => rotation::taint(root, reason, client, output).await,
             Self::Schedule { period } => rotation::schedule(period, client, output).await,
@@ -263,7 +267,15 @@ async fn revoke(
             output.line(&format!(
                 "The issuer {issuer} is revoked in every datacenter: it signs nothing more, its server creates another one, and agents renew its leaves."
             ))?;
-            output.line("Until its root is replaced, `authorize` denies every request without ClientCert.")
+            let advice = rotation::revoked_issuer_advice(client).await;
+            if advice.is_empty() {
+                // An older server gives no advice.
+                return output.line(
+                    "While its root is in the trust bundle, `authorize` denies every request without ClientCert. Rotate the root, then run \
+                     `carrack ca revoke --root ID --force`; `carrack ca revoked` shows the ID.",
+                );
+            }
+            advice.iter().try_for_each(|line| output.line(line))
         }
     }
 }

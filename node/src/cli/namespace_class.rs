@@ -120,7 +120,7 @@ impl NamespaceClass {
             | CaCommand::Unhalt
             | CaCommand::Rotate(_)
             | CaCommand::Pause
-            | CaCommand::Resume
+            | CaCommand::Resume { .. }
             | CaCommand::Rollback { .. }
             | CaCommand::Taint { .. }
             | CaCommand::Schedule { .. }

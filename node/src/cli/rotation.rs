@@ -25,6 +25,7 @@ const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
 const MEMBERS: &str = "/v1/carrack/members";
 const SERVER_CA_ROTATION: &str = "/v1/carrack/ca/server-ca-rotation";
 const SCHEDULE: &str = "/v1/carrack/ca/schedule";
+const SKIP_PARTNER_WAIT: &str = "skip-partner-wait";
 /// A rotation in which everybody answers has activated its root by then.
 const HELD_UP_AFTER: Duration = Duration::from_secs(15);
 /// How often it is looked at until then.
@@ -51,6 +52,9 @@ pub struct RotateArguments {
     /// Activate the new root without waiting for servers and agents that do not have it yet
     #[arg(long, conflicts_with_all = ["key_type", "pause_before", "without_cross_signing", "ack_timeout"])]
     force_activate: bool,
+    /// Do not wait for federated trust domains to fetch the new root; also applies to a rotation that is already waiting for them
+    #[arg(long, conflicts_with_all = ["force_activate", "server_ca"])]
+    pub(super) skip_partner_wait: bool,
     /// Rotate the root of this datacenter's server CA instead, by which servers, agents and HTTPS clients verify its servers
     #[arg(long, conflicts_with_all = ["plan", "force_activate", "key_type", "pause_before", "without_cross_signing", "ack_timeout", "watch"])]
     server_ca: bool,
@@ -98,19 +102,40 @@ pub(super) async fn rotate(
     put("PauseBefore", arguments.pause_before.clone().map(Value::from));
     put("AckTimeout", arguments.ack_timeout.clone().map(Value::from));
     put("ForceWithoutCrossSigning", arguments.without_cross_signing.then_some(Value::Bool(true)));
+    let is_customized = !body.is_empty();
+    if arguments.skip_partner_wait {
+        body.insert("SkipPartnerWait".into(), Value::Bool(true));
+    }
     // Before anything changes: what is wrong with the workloads is said, and they have their leaves under the former root.
     let watch = if arguments.watch { Some(Watch::start(&arguments.probes, client).await?) } else { None };
+    // Options for a new rotation are never dropped: with any of them, the server refuses a second rotation as usual.
+    if arguments.skip_partner_wait && !is_customized {
+        let (status, _) = fetch_of_primary(client).await?;
+        if let Some(waiting) = status.rotation.filter(|rotation| rotation.partner_wait_until.is_some()) {
+            control(waiting.id, SKIP_PARTNER_WAIT, client, output).await?;
+            return match watch {
+                Some(watch) => watch.run(output).await,
+                None => Ok(()),
+            };
+        }
+    }
     let answer = client.write(ROTATION, &Value::Object(body)).await?;
     if let Some(watch) = watch {
         return watch.run(output).await;
     }
-    match output.format() {
-        Format::Json => output.json(&answer),
-        Format::Table => output.line(&format!(
-            "Rotation {} begins. `carrack ca status --watch` shows it, `carrack ca rollback` takes it back.",
-            answer["ID"]
-        )),
+    if output.format() == Format::Json {
+        return output.json(&answer);
     }
+    output.line(&format!(
+        "Rotation {} begins. `carrack ca status --watch` shows it, `carrack ca rollback` takes it back.",
+        answer["ID"]
+    ))?;
+    answer["PartnerWait"].as_str().map_or(Ok(()), |wait| {
+        output.line(&format!(
+            "The new root is published for {} before it is activated, so that federated trust domains can fetch it.",
+            visible(wait)
+        ))
+    })
 }
 
 /// `carrack ca rotate --server-ca`
@@ -175,13 +200,37 @@ async fn control(id: u64, action: &str, client: &Client, output: &mut Output<'_>
         (_, "force") => {
             output.line(&format!("Rotation {id} activates without those who do not have the new root yet."))
         }
+        (_, SKIP_PARTNER_WAIT) => output.line(&format!("Rotation {id} no longer waits for federated trust domains.")),
         _ => output.line(&format!("Rotation {id} continues.")),
     }
 }
 
-/// `carrack ca pause` and `carrack ca resume`
-pub(super) async fn steer(action: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    control(under_way(client).await?.id, action, client, output).await
+/// `carrack ca pause`
+pub(super) async fn pause(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    control(under_way(client).await?.id, "pause", client, output).await
+}
+
+/// `carrack ca resume`
+pub(super) async fn resume(skip_partner_wait: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let rotation = under_way(client).await?;
+    if !skip_partner_wait {
+        return control(rotation.id, "resume", client, output).await;
+    }
+    // A rotation that is not paused may finish as soon as its wait is skipped, so only a paused one is resumed.
+    if rotation.paused {
+        client.write(&format!("{ROTATION}/{}", rotation.id), &json!({ "Action": SKIP_PARTNER_WAIT })).await?;
+        return control(rotation.id, "resume", client, output).await;
+    }
+    control(rotation.id, SKIP_PARTNER_WAIT, client, output).await
+}
+
+/// The steps that remain after an issuer was revoked.
+pub(super) async fn revoked_issuer_advice(client: &Client) -> Vec<String> {
+    // The revocation has succeeded, so a failure to read the status must not fail the command.
+    match fetch(client).await {
+        Ok((status, _)) => status.revoked_issuer_lines(),
+        Err(error) => vec![format!("Run `carrack ca status` for the remaining steps. Reading it failed: {error}")],
+    }
 }
 
 /// `carrack ca taint`
@@ -314,6 +363,7 @@ pub(super) async fn revoke_server(
              then say this again, which rotates the root."
         )),
     }?;
+    revoked_issuer_advice(client).await.iter().try_for_each(|line| output.line(line))?;
     is_left?;
     server_root.transpose().map(drop)
 }

@@ -1,7 +1,7 @@
 //! `carrack ca rotate --plan`: the steps of a rotation from where the cluster is now, and what each needs. Nothing is changed.
 
 use carrack_authority::plan::reissue::per_second;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     ca_config::in_effect,
@@ -18,7 +18,9 @@ pub(super) async fn show(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let (status, answer) = fetch_of_primary(client).await?;
-    let is_bridged = is_possible(arguments, &status, client).await?;
+    let preview = fetch_preview(arguments, &status, client).await?;
+    let is_bridged = preview["Bridged"].as_bool().unwrap_or(!arguments.without_cross_signing);
+    let partner_wait = preview["PartnerWait"].as_str();
     let servers = client.read("/v1/carrack/members", &[]).await?.as_array().map_or(0, Vec::len);
     let configuration = client.read("/v1/connect/ca/configuration", &[]).await?;
     let set = in_effect(&configuration)["CSRMaxPerSecond"].as_u64().unwrap_or_default();
@@ -29,22 +31,23 @@ pub(super) async fn show(
         let in_use: u64 = active.into_iter().flat_map(|root| &root.leaves).map(|left| left.current).sum();
         return output.json(&json!({
             "Status": answer, "KeyType": key, "Servers": servers, "LeavesToReissue": in_use, "LeavesPerSecond": per_second,
+            "PartnerWait": partner_wait,
         }));
     }
-    let plan = Plan { status: &status, active, key, servers, per_second, is_bridged };
+    let plan = Plan { status: &status, active, key, servers, per_second, is_bridged, partner_wait };
     plan.lines().iter().try_for_each(|line| output.line(line))
 }
 
-/// Whether the new root would have a bridge. What the rotation would be refused for, the plan is.
-async fn is_possible(arguments: &RotateArguments, status: &CaStatus, client: &Client) -> Result<bool, CliError> {
+/// Asks the primary what the rotation would do. Fails if the rotation would be refused.
+async fn fetch_preview(arguments: &RotateArguments, status: &CaStatus, client: &Client) -> Result<Value, CliError> {
     let mut query = vec![("dc", status.primary.clone())];
     query.extend(arguments.key_type.clone().map(|key| ("key-type", key)));
     query.extend(arguments.without_cross_signing.then(|| ("without-cross-signing", "true".to_owned())));
+    query.extend(arguments.skip_partner_wait.then(|| ("skip-partner-wait", "true".to_owned())));
     match client.read(ROTATION, &query).await {
-        Ok(possible) => Ok(possible["Bridged"].as_bool().unwrap_or(!arguments.without_cross_signing)),
         // A server of a release that does not have the question.
-        Err(CliError::Refused { status: 404 | 405, .. }) => Ok(!arguments.without_cross_signing),
-        Err(refused) => Err(refused),
+        Err(CliError::Refused { status: 404 | 405, .. }) => Ok(Value::Null),
+        result => result,
     }
 }
 
@@ -55,6 +58,7 @@ struct Plan<'a> {
     servers: usize,
     per_second: u64,
     is_bridged: bool,
+    partner_wait: Option<&'a str>,
 }
 
 impl Plan<'_> {
@@ -75,6 +79,12 @@ impl Plan<'_> {
         lines.push(format!(
             "  4. {servers} servers here, and those of each other datacenter, send a CSR each for an issuer under it, with a key of that kind too."
         ));
+        lines.extend(self.partner_wait.map(|wait| {
+            format!(
+                "     The rotation waits {} from step 1, so that federated trust domains can fetch the new root; --skip-partner-wait skips this.",
+                visible(wait)
+            )
+        }));
         lines.push("  5. It becomes active in the primary, and in each other datacenter when that is ready.".into());
         lines.push("  6. Agents renew the leaves in use, spread over time:".into());
         lines.extend(self.reissued());

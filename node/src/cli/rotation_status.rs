@@ -121,6 +121,9 @@ pub(crate) struct Rotation {
     pub(super) rolls_back: bool,
     #[serde(default)]
     pub(super) cut_off_if_forced: Vec<String>,
+    #[serde(default)]
+    pub(super) paused: bool,
+    pub(super) partner_wait_until: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -134,6 +137,7 @@ pub(crate) struct Root {
     not_after: String,
     bridge: Option<Value>,
     tainted: Option<String>,
+    revoked_issuer_advice: Option<String>,
     pub(super) leaves: Vec<Leaves>,
     waits: Vec<String>,
     #[serde(default)]
@@ -210,6 +214,12 @@ impl CaStatus {
     /// Which leaves a retired root keeps that nobody renews by himself, and what to do.
     pub(super) fn unattended_lines(&self) -> Vec<String> {
         self.roots.iter().flat_map(unattended_lines).collect()
+    }
+
+    /// One line for each root that has a revoked issuer, with the steps that remove the root.
+    pub(super) fn revoked_issuer_lines(&self) -> Vec<String> {
+        let advice = self.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
+        advice.map(|advice| format!("Action required: {}", visible(advice))).collect()
     }
 
     /// The other datacenters whose leaves retired roots wait for.
@@ -366,6 +376,7 @@ fn lines(status: &CaStatus) -> Vec<String> {
     for root in &status.roots {
         lines.extend(root_lines(root));
     }
+    lines.extend(status.revoked_issuer_lines().iter().map(|line| format!("\n{line}")));
     lines.extend(status.compromised_servers.iter().flat_map(Compromised::lines));
     lines.extend(status.server_roots.iter().map(ServerRoot::line));
     for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {
@@ -401,7 +412,11 @@ fn ways(rotation: &Rotation) -> Vec<String> {
         _ if is_activated => ways.push("  it ends by itself when they have followed".to_owned()),
         _ => {}
     }
-    if rotation.phase == "waiting" && !rotation.waits.is_empty() {
+    let waits_for_partners = rotation.partner_wait_until.is_some();
+    if waits_for_partners {
+        ways.push("  to skip the wait for partners: `carrack ca resume --skip-partner-wait`".to_owned());
+    }
+    if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
         ways.push("  to continue without them: `carrack ca rotate --force-activate`; otherwise it continues when they are back".to_owned());
         ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    then {}", visible(who))));
     }

@@ -206,7 +206,8 @@ pub(crate) fn left_lines(status: &CaStatus) -> Vec<String> {
     let left = left.map(|(root, left)| {
         format!("{}: {} leaves in use under {}", visible(&left.datacenter), left.current, visible(&root.id))
     });
-    left.chain(status.unattended_lines()).collect()
+    let advice = if status.is_over() { status.revoked_issuer_lines() } else { Vec::new() };
+    left.chain(status.unattended_lines()).chain(advice).collect()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_api::http::rotation::is_bridged;
 use carrack_authority::{
     Command, State,
-    id::Revision,
+    id::{FeatureLevel, Revision},
     key::KeyKind,
     plan::rotate::due,
     root::{Ca, Root},
@@ -248,4 +248,23 @@ async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
     wait_until_over(&datacenter).await;
     let refused = put(&own, 409).await;
     assert!(refused.text.contains("it is a root that was left, and drains"), "{}", refused.text);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_jwt_key_is_published_once_the_feature_level_allows_it() {
+    let count = |datacenter: &Datacenter| datacenter.server.context().replica.state().state.jwt_keys().count();
+    let datacenter = Datacenter::begin_at(FeatureLevel(1)).await;
+    assert_eq!(count(&datacenter), 0);
+    datacenter.upgrade().await.until(|datacenter| count(datacenter) == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_level_2_skipping_the_partner_wait_is_refused_with_an_alternative() {
+    let datacenter = Datacenter::begin_at(FeatureLevel(2)).await;
+    // No wait applies, so the field has no effect.
+    let request = json!({ "SkipPartnerWait": true, "PauseBefore": "activate" });
+    let started = datacenter.put("/v1/carrack/ca/rotation").managed().json(&request).ok().await;
+    let path = format!("/v1/carrack/ca/rotation/{}", started["ID"]);
+    let refused = datacenter.put(&path).managed().json(&json!({ "Action": "skip-partner-wait" })).expect(400).await;
+    assert!(refused.text.contains("feature level 3") && refused.text.contains("--force-activate"), "{}", refused.text);
 }

@@ -287,6 +287,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::OutsideProvider(..)
         | StateRecord::RequestedRoot(..)
         | StateRecord::JwtKey(..)
+        | StateRecord::PartnerPolling(..)
         | StateRecord::FederatedBundle(..) => 128 << 10,
         StateRecord::Head(..)
         | StateRecord::Cluster(..)

@@ -2,7 +2,7 @@
 
 mod words;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use axum::response::Response;
 use carrack_authority::{
@@ -20,7 +20,7 @@ use carrack_authority::{
 use carrack_roles::{leader::rotate::ROTATE, server::desk::halt_unknown};
 use serde::Serialize;
 
-use super::{call::Call, cluster, compromise::waits, error::HttpError, span};
+use super::{call::Call, cluster, compromise::waits, error::HttpError, issuers::revoked_issuer_advice, span};
 
 /// The most leaves under a retired root among which those are looked for that nobody renews.
 const UNATTENDED_AMONG_MAX: u64 = 1000;
@@ -116,6 +116,8 @@ struct RotationEntry {
     rolls_back: bool,
     /// Who can verify nobody for a while, if it goes on without those that it waits for.
     cut_off_if_forced: Vec<String>,
+    /// The end of the partner wait, while the rotation is in it.
+    partner_wait_until: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -132,6 +134,8 @@ struct RootEntry {
     not_after: String,
     bridge: Option<BridgeEntry>,
     tainted: Option<String>,
+    /// If an issuer under this root is revoked: the effect, and the steps that end it.
+    revoked_issuer_advice: Option<String>,
     leaves: Vec<LeavesEntry>,
     /// Of a retired one: why it is still in the bundle.
     waits: Vec<String>,
@@ -184,7 +188,7 @@ struct DatacenterEntry {
 pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
     let view = call.view().await?;
     let absent = call.edge.context.presence.absent(&call.edge.context.replica);
-    let mut status = status(view.state(), call.now(), &absent)?;
+    let mut status = status(view.state(), call.now(), &absent, call.edge.context.polled_refresh_hint)?;
     // The leader alone knows why a step fails.
     if let (Some(rotation), Some(trouble)) = (&mut status.rotation, call.edge.context.troubles.of(ROTATE)) {
         rotation.waits.push(trouble);
@@ -194,7 +198,12 @@ pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness).into_response())
 }
 
-fn status(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Result<CaStatus, HttpError> {
+fn status(
+    state: &State,
+    now: Timestamp,
+    absent: &BTreeSet<NodeId>,
+    own_hint: Option<Duration>,
+) -> Result<CaStatus, HttpError> {
     let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("this datacenter has not begun".into()))?;
     let own = (cluster.datacenter.clone(), state.own_standing(|node| absent.contains(&node)));
     let others = state.datacenters().filter_map(|other| {
@@ -208,7 +217,7 @@ fn status(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Result<Ca
         halted: state.is_halted(),
         halt_unknown: None,
         activation: state.roots(Ca::Mesh).activation(),
-        rotation: state.rotation().map(|rotation| under_way(state, rotation, now, absent)),
+        rotation: state.rotation().map(|rotation| under_way(state, rotation, now, absent, own_hint)),
         following: following(state, absent),
         leader: None,
         last_rotation: state.last_rotation().map(|last| ended(last)),
@@ -244,12 +253,19 @@ fn server_root(state: &State, root: &Root) -> ServerRootEntry {
     }
 }
 
-fn under_way(state: &State, rotation: &Rotation, now: Timestamp, absent: &BTreeSet<NodeId>) -> RotationEntry {
-    let next = rotate(state, now, absent);
+fn under_way(
+    state: &State,
+    rotation: &Rotation,
+    now: Timestamp,
+    absent: &BTreeSet<NodeId>,
+    own_hint: Option<Duration>,
+) -> RotationEntry {
+    let next = rotate(state, now, absent, own_hint);
     let phase = words::phase(state, rotation, &next);
     let waits = next.waits.iter().map(|waits| words::waits(waits, rotation, now)).collect();
     let cut_off_if_forced = next.waits.iter().filter_map(|waits| words::cut_off(waits, rotation)).collect();
-    RotationEntry { waits, cut_off_if_forced, ..entry(rotation, phase.into()) }
+    let partner_wait_until = next.partner_wait_until().map(|until| until.to_string());
+    RotationEntry { waits, cut_off_if_forced, partner_wait_until, ..entry(rotation, phase.into()) }
 }
 
 fn following(state: &State, absent: &BTreeSet<NodeId>) -> Option<FollowingEntry> {
@@ -279,6 +295,7 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
         waits: Vec::new(),
         rolls_back: rotation.cause == RotationCause::RollBack,
         cut_off_if_forced: Vec::new(),
+        partner_wait_until: None,
     }
 }
 
@@ -312,6 +329,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
             not_after: bridge.not_after.to_string(),
         }),
         tainted: state.tainted(&id).map(|tainted| tainted.reason.clone()),
+        revoked_issuer_advice: revoked_issuer_advice(state, root),
         leaves: leaves.collect(),
         waits: depends.iter().map(words::depends).collect(),
         unattended,

@@ -1,7 +1,12 @@
 //! Issuers that sign nothing more, in any datacenter, and whose leaves are refused.
 
 use axum::response::Response;
-use carrack_authority::{Command, WatchKey, id::KeyId, revocation::RevokedIssuer};
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::KeyId,
+    revocation::RevokedIssuer,
+    root::{Root, RootPhase},
+};
 use carrack_host::log;
 use serde::Serialize;
 
@@ -53,6 +58,34 @@ pub(super) async fn revoke(call: Call) -> Result<Response, HttpError> {
     log::warn!(%issuer, is_forced, accessor = ?view.caller.accessor(), "an issuer is revoked");
     call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
     call.yes()
+}
+
+/// Explains the outage that a revoked issuer under `root` causes, and the steps that end it. `None` if there is no such issuer.
+pub(super) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
+    let id = root.made.id;
+    state.revoked_issuers().all().find(|revoked| revoked.root == id)?;
+    let revoke = format!("`carrack ca revoke --root {id} --force`");
+    let is_being_replaced = state.rotation().is_some_and(|rotation| rotation.former == id);
+    let is_compromised = state.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
+    let steps = match root.phase {
+        RootPhase::Active if is_being_replaced => {
+            format!("Wait for the running rotation (`carrack ca status --watch`), then run {revoke}")
+        }
+        RootPhase::Active | RootPhase::Prepared => {
+            format!("Rotate the root with `carrack ca rotate --watch`, then run {revoke}")
+        }
+        RootPhase::Retired if is_compromised => {
+            format!(
+                "The root is removed automatically once no certificate under it is in use. To remove it now, run {revoke}"
+            )
+        }
+        RootPhase::Retired => format!("The root is retired, so run {revoke}"),
+    };
+    let place = state.primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
+    Some(format!(
+        "an issuer under root {id} is revoked. While that root is in the trust bundle, Envoy in TCP mode and `authorize` without \
+         ClientCert refuse every client, because they do not provide the certificate chain. {steps}{place}"
+    ))
 }
 
 /// A key id as answers write it: 20 pairs of hexadecimal digits, with or without colons.

@@ -7,7 +7,8 @@ use carrack_authority::{
     Command, Rejection, State,
     id::{KeyId, Revision},
     key::KeyKind,
-    levels::ROTATIONS,
+    levels::{PARTNER_WAIT, ROTATIONS},
+    plan::partner_wait::partner_wait,
     root::{Ca, Root},
     rotation::{ACK_TIMEOUT, Rotation, RotationCause, RotationControl, RotationRequest, WantedRoot},
     time::Timestamp,
@@ -27,12 +28,16 @@ pub(super) const FLAG: &str = "ForceWithoutCrossSigning (`--without-cross-signin
 struct Begun {
     #[serde(rename = "ID")]
     id: u64,
+    /// How long the new root is published before it is activated.
+    #[serde(rename = "PartnerWait", skip_serializing_if = "Option::is_none")]
+    partner_wait: Option<String>,
 }
 
 /// `PUT /v1/carrack/ca/rotation`: begins one and answers its id; `GET /v1/carrack/ca` says how far it is.
 pub(super) async fn start(call: Call) -> Result<Response, HttpError> {
     let wanted = Wanted::read(&call.body)?;
     let view = call.committed_view().await?;
+    let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
     let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
     log::warn!(accessor = ?view.caller.accessor(), "an operator begins a rotation of the root");
     let proposed = call.propose(Command::StartRotation(Box::new(request))).await;
@@ -41,7 +46,31 @@ pub(super) async fn start(call: Call) -> Result<Response, HttpError> {
         HttpError::Rejected(Rejection::AlreadyExists { .. }) => refuse_second(view.state()).err().unwrap_or(error),
         error => error,
     })?;
-    Ok(call.json(&Begun { id: proposed.index })?.with_index(proposed.index).into_response())
+    if skips_wait && view.state().supports(PARTNER_WAIT) {
+        skip_partner_wait(&call, Revision(proposed.index)).await?;
+    }
+    Ok(call.json(&Begun { id: proposed.index, partner_wait })?.with_index(proposed.index).into_response())
+}
+
+/// Skips the wait of a rotation that has just started. The stored request has no field for this.
+async fn skip_partner_wait(call: &Call, rotation: Revision) -> Result<(), HttpError> {
+    match call.propose(Command::ControlRotation { rotation, control: RotationControl::SkipPartnerWait }).await {
+        // A rotation that does not wait may have finished already.
+        Ok(_) | Err(HttpError::Rejected(Rejection::NotFound { .. })) => Ok(()),
+        Err(error) => Err(HttpError::Conflict(format!(
+            "rotation {rotation} has started, but its partner wait may not have been skipped: {error}; run `carrack ca resume \
+             --skip-partner-wait`"
+        ))),
+    }
+}
+
+fn require_skippable_wait(state: &State) -> Result<(), HttpError> {
+    state.require(PARTNER_WAIT).map_err(|rejection| {
+        HttpError::BadRequest(format!(
+            "the partner wait cannot be skipped: {rejection}. At this level, `carrack ca rotate --force-activate` ends the wait of a \
+             running rotation, and also stops waiting for agents and datacenters"
+        ))
+    })
 }
 
 fn refuse_second(state: &State) -> Result<(), HttpError> {
@@ -59,6 +88,8 @@ struct Possible {
     former_root: String,
     /// Whether a bridge leads from it to the new one.
     bridged: bool,
+    /// How long the new root would be published before it is activated.
+    partner_wait: Option<String>,
 }
 
 /// `GET /v1/carrack/ca/rotation`: what stands in the way of one, as the refusal that it would have; else where it would lead from. What
@@ -68,12 +99,14 @@ pub(super) async fn plan(call: Call) -> Result<Response, HttpError> {
     let view = call.view().await?;
     refuse_second(view.state())?;
     view.state().check_may_rotate()?;
+    let partner_wait = wanted.partner_wait(&call, view.state())?;
     let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
     try_next(&call, view.state(), &request).await?;
     if request.is_bridged {
         signs_bridge(&call, view.state(), false, FLAG).await?;
     }
-    let possible = Possible { former_root: request.expected_active.to_string(), bridged: request.is_bridged };
+    let possible =
+        Possible { former_root: request.expected_active.to_string(), bridged: request.is_bridged, partner_wait };
     Ok(call.json(&possible)?.with_freshness(view.freshness).into_response())
 }
 
@@ -95,6 +128,7 @@ struct Wanted {
     is_bridged: bool,
     pauses_before_activation: bool,
     ack_timeout: Duration,
+    skips_partner_wait: bool,
 }
 
 impl Wanted {
@@ -105,6 +139,7 @@ impl Wanted {
         let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
         let pause_before = fields.some_text("PauseBefore")?;
         let ack_timeout = fields.span("AckTimeout")?.unwrap_or(ACK_TIMEOUT);
+        let skips_partner_wait = fields.flag("SkipPartnerWait")?.unwrap_or_default();
         fields.finish()?;
         let pauses_before_activation = match pause_before.as_deref() {
             None => false,
@@ -117,7 +152,14 @@ impl Wanted {
         };
         let key_kind = key_kind.map(|text| text.parse::<KeyKind>()).transpose();
         let key_kind = key_kind.map_err(|error| HttpError::BadRequest(format!("KeyType: {error}")))?;
-        Ok(Self { provider, key_kind, is_bridged: !without_bridge, pauses_before_activation, ack_timeout })
+        Ok(Self {
+            provider,
+            key_kind,
+            is_bridged: !without_bridge,
+            pauses_before_activation,
+            ack_timeout,
+            skips_partner_wait,
+        })
     }
 
     fn of_parameters(parameters: &Parameters) -> Result<Self, HttpError> {
@@ -128,7 +170,16 @@ impl Wanted {
             is_bridged: !parameters.flag("without-cross-signing")?,
             pauses_before_activation: false,
             ack_timeout: ACK_TIMEOUT,
+            skips_partner_wait: parameters.flag("skip-partner-wait")?,
         })
+    }
+
+    /// The formatted partner wait of this rotation. Fails if the wait is to be skipped and the feature level does not allow that.
+    fn partner_wait(&self, call: &Call, state: &State) -> Result<Option<String>, HttpError> {
+        match partner_wait(state, RotationCause::Operator, call.now(), call.edge.context.polled_refresh_hint) {
+            Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
+            wait => Ok(wait.map(span::format)),
+        }
     }
 
     fn request(self, state: &State, providers: &Providers, now: Timestamp) -> Result<RotationRequest, HttpError> {
@@ -257,7 +308,7 @@ pub(super) async fn signs_bridge(
     }
 }
 
-/// `PUT /v1/carrack/ca/rotation/{id}`: pauses, resumes or forces one.
+/// `PUT /v1/carrack/ca/rotation/{id}`: pauses, resumes or forces one, or skips its partner wait.
 pub(super) async fn control(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("what is done to the rotation", &call.body)?;
     let action = fields.some_text("Action")?;
@@ -266,10 +317,17 @@ pub(super) async fn control(call: Call) -> Result<Response, HttpError> {
         Some("pause") => RotationControl::Pause,
         Some("resume") => RotationControl::Resume,
         Some("force") => RotationControl::Force,
-        _ => return Err(HttpError::BadRequest("Action is missing or unknown: pause, resume or force".into())),
+        Some("skip-partner-wait") => RotationControl::SkipPartnerWait,
+        _ => {
+            let text = "Action is missing or unknown: pause, resume or force, or skip-partner-wait";
+            return Err(HttpError::BadRequest(text.into()));
+        }
     };
     let rotation = id(call.text())?;
     let view = call.committed_view().await?;
+    if control == RotationControl::SkipPartnerWait {
+        require_skippable_wait(view.state())?;
+    }
     log::warn!(%rotation, ?control, accessor = ?view.caller.accessor(), "an operator steers a rotation of the root");
     call.propose(Command::ControlRotation { rotation, control }).await?;
     call.yes()

@@ -28,6 +28,7 @@ use super::{
     error::HttpError,
     federation::{self, SecondaryEntry},
     health, integration_problems,
+    issuers::revoked_issuer_advice,
     login::{jwt, namespace_references},
     members::{self, MemberEntry},
     standing::Standing,
@@ -198,6 +199,7 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     problems.extend(silent(call, state, standing.leader.is_some()));
     problems.extend(federation::problems(call, state));
     problems.extend(leaving(standing, state));
+    problems.extend(state.roots(Ca::Mesh).bundle().iter().filter_map(|root| revoked_issuer_advice(state, root)));
     problems.extend(overdue(state, call.now()));
     problems.extend(state.members().filter_map(|member| lagging(state, member, call.now())));
     problems.extend(twins(call, state));

@@ -11,6 +11,7 @@ use carrack_authority::{
     Command,
     federation::DatacenterFacts,
     levels::readers::{Reader, level_from_wire},
+    partners::BundleHost,
     trust::JwtKey,
     x509::ServerId,
 };
@@ -190,6 +191,11 @@ impl WanService {
                 self.record(confirmed).await?;
             }
         }
+        let host = BundleHost::Datacenter(peer.datacenter.clone(), peer.cluster);
+        let refresh_hint = Some(Duration::from_secs(message.refresh_hint_seconds)).filter(|hint| !hint.is_zero());
+        if let Some(update) = self.parts.log.state().refresh_hint_update(host, refresh_hint) {
+            self.record(update).await?;
+        }
         let reader = Reader::Datacenter(peer.datacenter, peer.cluster);
         if let Some(told) = self.parts.log.state().news_of_reader(reader, level_from_wire(message.reads)) {
             self.record(told).await?;
@@ -214,6 +220,9 @@ impl WanService {
         let share = self.parts.shares.of(&peer.datacenter);
         let _place = share.signature()?;
         let key = public_key_from_wire(&request.into_inner().public_key).map_err(malformed)?;
+        // Below feature level 3 the state machine does not check this.
+        let allowed = self.parts.log.state().check_may_publish_jwt_key(&peer.datacenter, peer.node);
+        allowed.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         self.record(Command::PublishJwtKey(Box::new(JwtKey::new(peer.datacenter, peer.node, key)))).await?;
         Ok(Response::new(PublishJwtKeyResponse {}))
     }

@@ -192,6 +192,10 @@ keys! {
         "Where Istio's proxies get their certificates, when their caAddress leads here";
     "listen.bundle", "listen-bundle", "IP:PORT|off", "off":
         "Where other trust domains get this one's bundle and the keys of its JWT-SVIDs; shows this server's SPIFFE id";
+    "bundle.polled", "bundle-polled", SWITCH, "false":
+        "Other trust domains poll the trust bundle, so rotations wait three refresh intervals before activation; implied by listen.bundle";
+    "bundle.refresh_hint", "bundle-refresh-hint", "DURATION", "5m":
+        "Interval at which other trust domains should poll the trust bundle (spiffe_refresh_hint); whole seconds from 1s to 24h";
     "jwt.issuer", "jwt-issuer", "URL", "":
         "Where clients of OpenID find the keys of JWT-SVIDs: the `iss` in each, and what /.well-known/openid-configuration says";
     "jwt.key_type", "jwt-key-type", "ec-p256|ec-p384|rsa-2048|rsa-3072|rsa-4096", "ec-p256":

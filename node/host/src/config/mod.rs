@@ -68,12 +68,21 @@ pub struct Config {
     pub linkerd: LinkerdSettings,
     /// The auth method that knows Istio's proxies; `None`: the only one of the type `kubernetes`.
     pub istio_auth_method: Option<Name>,
+    /// How other trust domains poll the trust bundle.
+    pub bundle: BundleSettings,
     /// How JWT-SVIDs are signed.
     pub jwt: JwtSettings,
     /// Timings and sizes of the replicated log.
     pub raft: RaftSettings,
     /// Form and amount of log lines.
     pub log: LogSettings,
+}
+
+impl Config {
+    /// The refresh hint, if other trust domains poll this server's trust bundle.
+    pub fn polled_refresh_hint(&self) -> Option<Duration> {
+        (self.bundle.is_polled || self.listen.bundle.is_some()).then_some(self.bundle.refresh_hint)
+    }
 }
 
 /// The operator's choice about losing every server.
@@ -138,6 +147,15 @@ pub struct LinkerdSettings {
     pub namespace: String,
     /// The auth method; `None`: the only one of the type `kubernetes`.
     pub auth_method: Option<Name>,
+}
+
+/// How other trust domains poll the trust bundle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BundleSettings {
+    /// Whether they poll it even though `listen.bundle` is off, for example through a reverse proxy.
+    pub is_polled: bool,
+    /// The published `spiffe_refresh_hint`, in whole seconds.
+    pub refresh_hint: Duration,
 }
 
 /// How JWT-SVIDs are signed.

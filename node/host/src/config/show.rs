@@ -44,6 +44,8 @@ impl Config {
             "listen.linkerd" => listener(&self.listen.linkerd),
             "listen.istio" => listener(&self.listen.istio),
             "listen.bundle" => listener(&self.listen.bundle),
+            "bundle.polled" => Some(toml::Value::Boolean(self.bundle.is_polled)),
+            "bundle.refresh_hint" => span(self.bundle.refresh_hint),
             "jwt.issuer" => self.jwt.issuer.as_ref().and_then(|issuer| text(issuer)),
             "jwt.key_type" => text(&self.jwt.key_kind),
             "istio.auth_method" => self.istio_auth_method.as_ref().and_then(|method| text(method)),

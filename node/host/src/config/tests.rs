@@ -340,3 +340,16 @@ fn a_deeply_nested_file_is_a_syntax_error() {
     let result = load(&layers(Some(file.path().into()), &[], &[]), Purpose::Start);
     assert!(matches!(result, Err(ConfigError::Syntax { line: 1, .. })), "{result:?}");
 }
+
+#[test]
+fn a_server_is_polled_by_its_bundle_listener_or_an_explicit_setting() {
+    let hint = |flags: &[(&'static str, &str)]| {
+        with_flags(flags).expect("it is valid").config.polled_refresh_hint().map(|hint| hint.as_secs())
+    };
+    assert_eq!(hint(&[("bundle.refresh_hint", "2s")]), None);
+    assert_eq!(hint(&[("listen.bundle", "127.0.0.1:8443")]), Some(300));
+    assert_eq!(hint(&[("bundle.polled", "true"), ("bundle.refresh_hint", "24h")]), Some(86_400));
+    for invalid in ["0s", "1500ms", "24h1s", "300", ""] {
+        assert_eq!(keys(&problems(with_flags(&[("bundle.refresh_hint", invalid)]))), ["bundle.refresh_hint"]);
+    }
+}

@@ -7,14 +7,15 @@ use carrack_authority::{
     given::Given,
     intention::Action,
     key::KeyKind,
+    partners::REFRESH_HINT_MAX,
     spiffe::{Name, TrustDomain},
     trust::signs_jwts,
     x509::dns_name::DnsName,
 };
 
 use super::{
-    AclSettings, Config, HostPort, JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose, RaftSettings,
-    Recovery, duration, host_name,
+    AclSettings, BundleSettings, Config, HostPort, JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose,
+    RaftSettings, Recovery, duration, host_name,
     key::SEPARATOR,
     listeners::{GRPC_PORT, Listeners},
     read::Reader,
@@ -65,7 +66,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");
     let default_intention_policy = default_intention_policy(reader);
     let (linkerd, istio_auth_method) = (linkerd(reader), auth_method(reader, "istio.auth_method"));
-    let jwt = jwt(reader);
+    let (bundle, jwt) = (bundle(reader), jwt(reader));
     Some(Config {
         data_dir: data_dir?,
         disk_reserve: disk_reserve?,
@@ -82,6 +83,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         default_intention_policy,
         linkerd: linkerd?,
         istio_auth_method: istio_auth_method?,
+        bundle: bundle?,
         jwt: jwt?,
         raft: raft?,
         log: log?,
@@ -177,6 +179,18 @@ fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
         _ => {}
     }
     recipient.map(Recovery::Recipient).or(is_without.then_some(Recovery::Without))
+}
+
+fn bundle(reader: &mut Reader) -> Option<BundleSettings> {
+    let is_polled = reader.switch("bundle.polled");
+    let remedy = format!("use whole seconds from 1s to {}, such as 5m", duration::format(REFRESH_HINT_MAX));
+    let refresh_hint = reader.read("bundle.refresh_hint", &remedy, |text| match duration::parse(text) {
+        Err(error) => Err(error.to_string()),
+        Ok(hint) if hint.subsec_nanos() > 0 => Err("it is not a whole number of seconds".into()),
+        Ok(hint) if hint.is_zero() || hint > REFRESH_HINT_MAX => Err("it is out of range".into()),
+        Ok(hint) => Ok(hint),
+    });
+    Some(BundleSettings { is_polled: is_polled?, refresh_hint: refresh_hint? })
 }
 
 fn jwt(reader: &mut Reader) -> Option<JwtSettings> {

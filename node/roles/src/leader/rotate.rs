@@ -33,6 +33,8 @@ pub struct RotateTask {
     pub providers: Providers,
     pub entropy: Arc<dyn Entropy>,
     pub presence: Arc<Presence>,
+    /// This server's refresh hint, if partners poll it.
+    pub polled_refresh_hint: Option<Duration>,
 }
 
 impl Task for RotateTask {
@@ -52,6 +54,7 @@ impl Task for RotateTask {
             WatchKey::Acknowledgements,
             WatchKey::Members,
             WatchKey::Datacenters,
+            WatchKey::RevokedIssuers,
         ]
     }
 
@@ -75,9 +78,11 @@ impl Task for RotateTask {
                 log::info!(why, "a rotation begins by itself");
                 return Ok(Step::Acted);
             }
-            match rotate(state, now, &absent).step {
+            let next = rotate(state, now, &absent, self.polled_refresh_hint);
+            let remaining = next.partner_wait_until().map_or(Duration::MAX, |until| until.since(now));
+            match next.step {
                 Some(step) => self.take(state, step).await.map(|()| Step::Acted),
-                None => Ok(Step::Idle(LOOK_AT_SILENCE)),
+                None => Ok(Step::Idle(remaining.min(LOOK_AT_SILENCE))),
             }
         }
         .boxed()

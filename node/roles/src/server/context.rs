@@ -86,6 +86,10 @@ pub struct Context {
     pub bundle_troubles: Arc<BundleTroubles>,
     /// What the listener with the bundle shows; `None`: there is none.
     pub bundle_leaf: Option<Arc<OwnLeaf>>,
+    /// The `spiffe_refresh_hint` that this server publishes.
+    pub refresh_hint: Duration,
+    /// The same, but only if partners poll this server.
+    pub polled_refresh_hint: Option<Duration>,
     /// Who this server is.
     pub identity: ServerIdentityInfo,
     /// What goes wrong now.

@@ -1,5 +1,5 @@
-//! The key by which this server signs JWT-SVIDs. It is made when somebody wants the first one, never leaves this server, and signs once every
-//! datacenter publishes its public half.
+//! The keys with which this server signs JWT-SVIDs. A private key never leaves the server, and signs once every datacenter publishes its
+//! public key. A request publishes a key only if the background task has not done so yet.
 
 use std::{
     collections::BTreeMap,
@@ -11,6 +11,7 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{KeyId, NodeId},
     key::{KeyKind, Signer},
+    plan::jwt_key::is_jwt_key_due,
     spiffe::Name,
     time::Timestamp,
     trust::{JwtKey, KEY_SIGNS_FOR},
@@ -24,8 +25,6 @@ use super::task::StepError;
 
 /// How long the first request waits until every datacenter publishes the key.
 const READY_WITHIN: Duration = Duration::from_secs(8);
-/// How long it rests after the next key could not be published: the one that signs has half of its life left then.
-const TRY_AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// A key that signs for longer than this was made while the log's time was ahead: it is replaced now.
 const SIGNS_FOR_AT_MOST: Duration = KEY_SIGNS_FOR.saturating_add(Duration::from_secs(3600));
 
@@ -37,8 +36,8 @@ pub struct JwtKeys {
     replica: Replica,
     keys: Arc<ServerKeys>,
     primary: Arc<dyn FromPrimary>,
-    /// Held by whoever publishes a key; when that failed last.
-    publishing: tokio::sync::Mutex<Option<Instant>>,
+    /// Held while a key is being published.
+    publishing: tokio::sync::Mutex<()>,
     signers: Mutex<BTreeMap<KeyId, Arc<dyn Signer>>>,
 }
 
@@ -62,8 +61,7 @@ impl JwtKeys {
     /// The signer whose key every datacenter publishes; waits a moment for the first one.
     pub async fn signer(&self) -> Result<Arc<dyn Signer>, String> {
         let deadline = Instant::now() + READY_WITHIN;
-        if let Some((key, signer)) = self.current() {
-            self.publish_next(&key, deadline).await;
+        if let Some(signer) = self.current() {
             return Ok(signer);
         }
         // Others that want the first one wait for the same.
@@ -75,7 +73,7 @@ impl JwtKeys {
             published.map_err(|error| format!("this server's key of JWT-SVIDs cannot be published: {error}"))?;
         }
         loop {
-            if let Some((_, signer)) = self.current() {
+            if let Some(signer) = self.current() {
                 return Ok(signer);
             }
             let state = self.replica.state().state.clone();
@@ -96,11 +94,11 @@ impl JwtKeys {
     }
 
     /// The key that signs now: the older of two, so that the next one has been published for as long as can be.
-    fn current(&self) -> Option<(Arc<JwtKey>, Arc<dyn Signer>)> {
+    fn current(&self) -> Option<Arc<dyn Signer>> {
         let (applied, now) = (self.replica.state(), self.replica.log_time());
         let own = applied.state.jwt_keys().filter(|key| self.is_own(key) && is_in_time(key, now) && key.signs(now));
-        let held = own.filter_map(|key| Some((key.clone(), self.held(&key.public_key.id)?)));
-        held.min_by_key(|(key, _)| key.signs_until)
+        let held = own.filter_map(|key| Some((key.signs_until, self.held(&key.public_key.id)?)));
+        held.min_by_key(|(signs_until, _)| *signs_until).map(|(_, signer)| signer)
     }
 
     /// The signer of a key that is here.
@@ -118,22 +116,22 @@ impl JwtKeys {
         Some(signer)
     }
 
-    /// Publishes the next key while the present one has half of its life left.
-    async fn publish_next(&self, present: &JwtKey, deadline: Instant) {
-        let (applied, now) = (self.replica.state(), self.replica.log_time());
-        let is_next = |key: &&Arc<JwtKey>| self.is_own(key) && key.signs_until > present.signs_until;
-        if present.signs_until.since(now) > KEY_SIGNS_FOR / 2 || applied.state.jwt_keys().any(|key| is_next(&key)) {
-            return;
+    /// Publishes the first key, or the next one when the newest is past half of its signing period.
+    pub(super) async fn publish_if_due(&self) -> Result<(), StepError> {
+        let is_due = || {
+            let applied = self.replica.state();
+            is_jwt_key_due(&applied.state, self.node, applied.log_time(), |id| self.held(id).is_some())
+        };
+        if !is_due() {
+            return Ok(());
         }
-        let Ok(mut failed) = self.publishing.try_lock() else { return };
-        if failed.is_some_and(|at| at.elapsed() < TRY_AGAIN_AFTER) {
-            return;
+        // After a restart the local state may not contain a key that is already published.
+        self.replica.read_linearizable(Instant::now() + READY_WITHIN).await?;
+        let _turn = self.publishing.lock().await;
+        if is_due() {
+            self.publish(Instant::now() + READY_WITHIN).await?;
         }
-        let published = self.publish(deadline).await;
-        *failed = published.as_ref().err().map(|_| Instant::now());
-        if let Err(error) = published {
-            log::warn!(%error, until = %present.signs_until, "the next key of JWT-SVIDs is not published yet");
-        }
+        Ok(())
     }
 
     /// Has a key published, and keeps it once this server knows that it is. Repeating it after a crash goes on with the same key.
@@ -150,6 +148,8 @@ impl JwtKeys {
                 timeout_at(deadline, publishing).await.map_err(|_| "the primary has not answered in time")??;
             }
             None => {
+                // Below feature level 3 the state machine does not check this.
+                state.check_may_publish_jwt_key(&self.datacenter, self.node)?;
                 let key = JwtKey::new(self.datacenter.clone(), self.node, public_key);
                 let proposed = self.replica.propose(Command::PublishJwtKey(Box::new(key)), deadline).await?;
                 proposed.outcome.accepted()?;

@@ -444,6 +444,7 @@ impl FromPrimary for ToPrimary {
                 reads: told.reads.0,
                 deleted_namespaces: told.deleted_namespaces.iter().map(Name::to_string).collect(),
                 jwt_keys: told.jwt_keys.iter().map(|id| id.0.to_vec().into()).collect(),
+                refresh_hint_seconds: told.refresh_hint.map_or(0, |hint| hint.as_secs()),
             };
             let mut client = reached.wan();
             let told = within(ANSWER_WITHIN, request, |request| async move { client.announce(request).await }).await;

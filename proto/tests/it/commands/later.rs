@@ -15,6 +15,8 @@ use carrack_authority::{
     levels::readers::Reader,
     login::{AuthMethod, BindKind, BindingRule, NamespaceRule},
     outside::{OutsideProvider, RequestedRoot},
+    partners::{BundleHost, PartnerPolling},
+    rotation::RotationControl,
     service_names::ServiceNames,
     spiffe::Name,
     state::StateRecord,
@@ -207,6 +209,15 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::PutFederatedBundle { expected: Revision(56), bundle: Box::new(bundles()[0].clone()) },
         Command::DeleteFederatedBundle { trust_domain: "other.org".parse().unwrap() },
         Command::NoteFlows(vec![seen()]),
+        Command::AnnounceRefreshHint {
+            host: BundleHost::Server(NodeId(63)),
+            refresh_hint: Some(Duration::from_secs(64)),
+        },
+        Command::AnnounceRefreshHint {
+            host: BundleHost::Datacenter(name("dc2"), Uuid::from_u128(65)),
+            refresh_hint: None,
+        },
+        Command::ControlRotation { rotation: Revision(66), control: RotationControl::SkipPartnerWait },
     ];
     readers.into_iter().chain(others).collect()
 }
@@ -244,6 +255,11 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::BundleVersion(BundleVersion { content: Digest([57; 32]), sequence: 58 }),
         StateRecord::Flow(Arc::new(Flow { seen: seen(), first_at: Timestamp(59), last_at: Timestamp(60) })),
         StateRecord::RemovedBy(NodeId(61), Revision(62)),
+        StateRecord::PartnerPolling(Arc::new(PartnerPolling {
+            refresh_hints: [(BundleHost::Server(NodeId(67)), Duration::from_secs(68))].into(),
+            restarted: Some((Revision(69), Timestamp(70))),
+            skipped: Some(Revision(71)),
+        })),
         StateRecord::WrittenCaConfig(Arc::new(WrittenCaConfig {
             keys: "{}".into(),
             config: config(),

@@ -8,7 +8,7 @@ use carrack_authority::{
     ca_config::{CaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
     clock::{Jump, LogClock},
     compromise::{COMPROMISED_MAX, CompromisedServer},
-    federation::{FEDERATION_TOKENS_MAX, FederationToken, KnownServers, Progress},
+    federation::{DATACENTERS_MAX, FEDERATION_TOKENS_MAX, FederationToken, KnownServers, Progress},
     id::{FeatureLevel, StoreId},
     intention::bounds::SERVICE_INTENTIONS_BYTES_MAX,
     issuance::{EMPTY_HEAD, Grant, Holder, Issuance, IssuanceRecord, Keeper, Review, SLOT_BYTES_MAX, link},
@@ -22,6 +22,7 @@ use carrack_authority::{
     },
     outcome::WatchKey,
     outside::{OUTSIDE_PROVIDERS_MAX, OutsideProvider, PLACE_BYTES_MAX, RequestedRoot},
+    partners::{BundleHost, PartnerPolling},
     revocation::{REVOKED_ISSUERS_MAX, RevokedIssuer},
     root::PROVIDER_BYTES_MAX,
     rotation::{
@@ -369,6 +370,11 @@ async fn the_largest_providers_settings_and_rotations_come_back() {
         StateRecord::Clock(Arc::new(LogClock { ahead: period, set_back_by: period, jumps })),
         requested_root(),
     ];
+    let datacenters = numbers(DATACENTERS_MAX).map(|number| BundleHost::Datacenter(longest_name(number), id(number)));
+    let hosts = numbers(MEMBERS_MAX).map(|number| BundleHost::Server(node(number))).chain(datacenters);
+    let refresh_hints = hosts.map(|host| (host, period)).collect();
+    let polling = PartnerPolling { refresh_hints, restarted: Some((FIRST, AT)), skipped: Some(FIRST) };
+    table.push(StateRecord::PartnerPolling(Arc::new(polling)));
     table.extend(rotations());
     table.extend(numbers(OUTSIDE_PROVIDERS_MAX).map(outside_provider));
     table.extend(numbers(ROOTS_MAX).flat_map(tainted_root));

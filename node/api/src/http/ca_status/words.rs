@@ -41,6 +41,9 @@ pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> Strin
                 "datacenter {name} {lacks} (it has never reported: its servers may run a release without rotations)"
             )
         }
+        Waits::Partners { until } => {
+            format!("partners (federated trust domains) have until {until} to fetch the new root")
+        }
         Waits::Decision => {
             let waited = span::format(rotation.ack_timeout);
             format!(
@@ -67,7 +70,10 @@ pub(super) fn cut_off(waits: &Waits, rotation: &Rotation) -> Option<String> {
             "workloads of {} verify no service until their agents have the new root: there is no bridge",
             list(named)
         )),
-        Waits::Here(_) | Waits::Paused | Waits::Decision => None,
+        Waits::Partners { .. } if !rotation.is_bridged => Some(
+            "partners that have not fetched the new root reject all new certificates: there is no cross-signed certificate".into(),
+        ),
+        Waits::Here(_) | Waits::Paused | Waits::Decision | Waits::Partners { .. } => None,
     }
 }
 

@@ -1,0 +1,52 @@
+//! How long a rotation publishes its new root before activating it, so that partners can fetch the root first.
+
+use std::time::Duration;
+
+use crate::{
+    State,
+    partners::PARTNER_WAIT_INTERVALS,
+    root::{Ca, Root},
+    rotation::{Rotation, RotationCause},
+    time::Timestamp,
+};
+
+/// The wait of a rotation away from the active root, if its new root is visible from `since`. `None` means no wait.
+///
+/// `own_hint` is this server's refresh hint if partners poll it. Below feature level 3 it is the only hint that the server knows.
+pub fn partner_wait(
+    state: &State,
+    cause: RotationCause,
+    since: Timestamp,
+    own_hint: Option<Duration>,
+) -> Option<Duration> {
+    let hint = state.longest_refresh_hint().max(own_hint)?;
+    let active = state.roots(Ca::Mesh).active().filter(|active| !is_urgent(state, cause, active))?;
+    // No leaf outlives its root, so half of the remaining lifetime is reserved for renewing the leaves.
+    let wait = hint.saturating_mul(PARTNER_WAIT_INTERVALS).min(active.made.not_after.since(since) / 2);
+    (!wait.is_zero()).then_some(wait)
+}
+
+/// When the wait of `rotation` for its published `root` ends, or `None` if the rotation does not wait.
+pub(super) fn wait_ends_at(
+    state: &State,
+    rotation: &Rotation,
+    root: &Root,
+    own_hint: Option<Duration>,
+) -> Option<Timestamp> {
+    let polling = state.partner_polling();
+    if polling.skipped == Some(rotation.id) {
+        return None;
+    }
+    let since = polling.restarted.filter(|(id, _)| *id == rotation.id).map_or(root.phase_since, |(_, at)| at);
+    partner_wait(state, rotation.cause, since, own_hint).map(|wait| since.plus(wait))
+}
+
+/// Whether staying on the active root is worse than cutting a partner off.
+fn is_urgent(state: &State, cause: RotationCause, active: &Root) -> bool {
+    let id = active.made.id;
+    matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
+        || state.tainted(&id).is_some()
+        || state.revoked_issuers().all().any(|revoked| revoked.root == id)
+        // The response to a compromised server cannot start its own rotation until this one has finished.
+        || state.compromised_servers().next().is_some()
+}

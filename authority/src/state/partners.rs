@@ -1,0 +1,96 @@
+//! Records which servers and datacenters are polled by partners, and since when they all serve a rotation's new root.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{Change, State, check};
+use crate::{
+    command::Command,
+    id::NodeId,
+    levels::PARTNER_WAIT,
+    outcome::{Outcome, Rejection, WatchKey},
+    partners::{BundleHost, PartnerPolling, REFRESH_HINT_MAX},
+    root::{Root, RootPhase},
+};
+
+impl State {
+    /// The replicated state of the partner wait.
+    pub fn partner_polling(&self) -> &PartnerPolling {
+        &self.partner_polling
+    }
+
+    /// The longest refresh hint among the recorded hosts, or `None` if partners poll none of them.
+    pub fn longest_refresh_hint(&self) -> Option<Duration> {
+        self.partner_polling.refresh_hints.values().copied().max()
+    }
+
+    /// The command that records a host's refresh hint, or `None` if it is up to date or the feature level is too low.
+    pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
+        let is_changed = self.partner_polling.refresh_hints.get(&host).copied() != refresh_hint;
+        (is_changed && self.supports(PARTNER_WAIT)).then_some(Command::AnnounceRefreshHint { host, refresh_hint })
+    }
+
+    pub(super) fn announce_refresh_hint(
+        &mut self,
+        change: &mut Change,
+        proposer: NodeId,
+        host: &BundleHost,
+        refresh_hint: Option<Duration>,
+    ) -> Result<Outcome, Rejection> {
+        let key = match host {
+            BundleHost::Server(node) => {
+                check::from_itself(*node, proposer)?;
+                self.found_member(*node)?;
+                WatchKey::Members
+            }
+            BundleHost::Datacenter(name, cluster) => {
+                self.announcing_datacenter(name, cluster)?;
+                WatchKey::Rotation
+            }
+        };
+        if let Some(hint) = refresh_hint.filter(|hint| *hint > REFRESH_HINT_MAX) {
+            let reason = format!("at most {} s are allowed", REFRESH_HINT_MAX.as_secs());
+            return Err(check::invalid(format!("a refresh hint of {} s", hint.as_secs()), reason));
+        }
+        if self.partner_polling.refresh_hints.get(host).copied() != refresh_hint {
+            let hints = &mut Arc::make_mut(&mut self.partner_polling).refresh_hints;
+            match refresh_hint {
+                Some(hint) => hints.insert(host.clone(), hint),
+                None => hints.remove(host),
+            };
+            change.touch(key);
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn forget_refresh_hint(&mut self, host: &BundleHost) {
+        Arc::make_mut(&mut self.partner_polling).refresh_hints.remove(host);
+    }
+
+    /// Restarts the wait if `host` is polled and has just received the new root: its partners could not fetch the root earlier.
+    pub(super) fn note_root_arrival(
+        &mut self,
+        change: &mut Change,
+        host: &BundleHost,
+        has_arrived: impl FnOnce(&Self, &Root) -> bool,
+    ) {
+        let is_polled = self.partner_polling.refresh_hints.contains_key(host);
+        if is_polled && self.awaited_root().is_some_and(|root| has_arrived(self, root)) {
+            self.restart_partner_wait(change);
+        }
+    }
+
+    /// Counts the wait of the current rotation from now. No hint is recorded below [`PARTNER_WAIT`], so nothing is written there.
+    pub(super) fn restart_partner_wait(&mut self, change: &mut Change) {
+        let is_waiting = self.awaited_root().is_some() && self.longest_refresh_hint().is_some();
+        if let Some(id) = self.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
+            Arc::make_mut(&mut self.partner_polling).restarted = Some((id, change.now));
+            change.touch(WatchKey::Rotation);
+        }
+    }
+
+    /// The root that the current rotation has published and not yet activated.
+    fn awaited_root(&self) -> Option<&Root> {
+        let root = self.mesh.find(&self.rotation.as_ref()?.root?)?;
+        (root.phase == RootPhase::Prepared).then_some(root)
+    }
+}
