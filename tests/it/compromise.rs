@@ -149,6 +149,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
     let first = revoke(&[]).expect_output();
     assert!(first.contains("1 issuers of server 2 of dc2") && first.contains("carrack members remove 2"), "{first}");
     assert!(first.contains("`carrack ca revoke --server 2` in dc2"), "{first}");
+    assert!(first.contains("carrack ca revoke --root") && first.contains("Envoy in TCP mode"), "{first}");
     wait::until("the secondary to have heard of it", || {
         let revoked = client.read("/v1/carrack/issuer-revocations")?;
         wait::holds(revoked.as_array().is_some_and(|all| all.len() == 1), || revoked.to_string())
