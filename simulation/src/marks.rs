@@ -37,6 +37,8 @@ marks! {
     TwoLeaders = "two servers believe that they lead",
     /// In a partial partition an old leader went on speaking to a server whose vote a majority needed, and it was elected.
     HeldVoteWon = "a majority got the vote that an old leader held back",
+    /// A root was activated after the whole partner wait.
+    PartnerWaitElapsed = "a rotation waited for partners",
     /// A follower got a snapshot from the leader.
     SnapshotInstalled = "a snapshot was installed",
     /// A server took a state from a snapshot whose policies are more than the smallest envelope holds.

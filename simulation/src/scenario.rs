@@ -28,6 +28,9 @@ pub(crate) const PAST_EVERY_CERTIFICATE: Duration = Duration::from_secs(31 * 86_
 /// The step of a world that is quick: twice as long is not yet slow.
 const QUICK_TICK: Duration = Duration::from_millis(10);
 
+/// Short enough for several rotations in one run.
+const REFRESH_HINT: Duration = Duration::from_secs(2);
+
 /// The life of a root that outlives everything: ten years.
 const ROOT_TTL: Duration = Duration::from_secs(87_600 * 3600);
 
@@ -180,6 +183,12 @@ impl Scenario {
     /// Whether programs get their identity at the sockets of agents, and talk to each other through proxies; as above.
     pub const fn has_programs(&self) -> bool {
         matches!(self.seed % 16, 5 | 12)
+    }
+
+    /// The refresh hint of a datacenter's servers, if partners poll them. They poll only the last datacenter, which may be a secondary.
+    /// The seed alone decides, as above.
+    pub fn polled_refresh_hint(&self, datacenter: usize) -> Option<Duration> {
+        (matches!(self.seed % 16, 8 | 15) && datacenter + 1 == self.datacenters()).then_some(REFRESH_HINT)
     }
 
     /// Whether tables are filled with records near their limits; as above.

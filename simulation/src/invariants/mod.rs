@@ -29,6 +29,7 @@ mod no_queue_grows;
 mod no_reissue_storm;
 mod nothing_ends_early;
 mod old_copy_takes_no_part;
+mod partners_get_time;
 mod path;
 mod prune_after_dependants;
 mod published_before_used;
@@ -146,6 +147,7 @@ impl Datacenter {
             Box::new(rotation_resumes::RotationResumes),
             Box::new(stale_leader_harmless::StaleLeaderHarmless),
             Box::new(published_before_used::PublishedBeforeUsed),
+            Box::new(partners_get_time::PartnersGetTime::default()),
             Box::new(log_is_complete::LogIsComplete::default()),
             Box::new(same_index_same_state::SameIndexSameState::new(shared.seed)),
             Box::new(rejected_changes_nothing::RejectedChangesNothing::default()),

@@ -44,8 +44,11 @@ pub(super) struct Trial {
 
 impl Trial {
     pub(super) fn new() -> Self {
-        let shared =
-            Shared::new(Scenario::derive(1), WorldClock::default(), BTreeMap::new(), BTreeMap::new(), Keep::Last);
+        Self::of(Scenario::derive(1))
+    }
+
+    pub(super) fn of(scenario: Scenario) -> Self {
+        let shared = Shared::new(scenario, WorldClock::default(), BTreeMap::new(), BTreeMap::new(), Keep::Last);
         Self { shared, stores: Stores::default(), views: BTreeMap::new() }
     }
 

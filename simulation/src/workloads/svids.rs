@@ -10,7 +10,7 @@ use crate::{
     trace::Kind,
 };
 
-/// A server makes its first key for the request, and has it published.
+/// A request may have to wait until the server's key is published in every datacenter.
 const SIGNED_WITHIN: std::time::Duration = ANSWER_WITHIN.saturating_mul(3);
 
 pub(super) async fn run(mut worker: Worker) {

@@ -354,6 +354,10 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
     if let Some(most) = scenario.federation.halt_staleness_max {
         flags.insert("ca.halt_staleness_max", format!("{}s", most.as_secs()));
     }
+    if let Some(hint) = scenario.polled_refresh_hint(datacenter) {
+        flags.insert("bundle.polled", "true".to_owned());
+        flags.insert("bundle.refresh_hint", format!("{}s", hint.as_secs()));
+    }
     let layers = Layers { file: None, environment: BTreeMap::new(), flags, ..Layers::default() };
     let mut config =
         config::load(&layers, Purpose::Bootstrap).expect("the settings of a simulated server are right").config;
