@@ -120,12 +120,7 @@ struct MeshPeers {
 }
 
 impl MeshPeers {
-    fn verified(
-        &self,
-        presented: &[CertificateDer<'_>],
-        now: Timestamp,
-        usage: Usage,
-    ) -> Result<Verified, ChainError> {
+    fn verified(&self, presented: &[CertificateDer<'_>], now: Timestamp, usage: Usage) -> Result<Verified, ChainError> {
         let chain: Vec<&[u8]> = presented.iter().map(|certificate| &**certificate).collect();
         let roots: Vec<&[u8]> = self.roots.iter().map(Der::as_bytes).collect();
         let (leaf, intermediates) = chain.split_first().ok_or(ChainError::UriCount { count: 0 })?;

@@ -45,6 +45,8 @@ struct Pair {
     user: u32,
     destination: String,
     other: Arc<AgentHost>,
+    /// The service and user of the upstream whose leaf is revoked. Revoking the proxy's own leaf would close its other connections.
+    revoked: (String, u32),
 }
 
 impl Pair {
@@ -55,7 +57,8 @@ impl Pair {
         let other = (own + 1) % hosts.len();
         let (source, user) = programs.get(own % programs.len().max(1))?.clone();
         let destination = programs.get(other % programs.len())?.0.clone();
-        Some(Self { source, user, destination, other: hosts[other].clone() })
+        let revoked = programs.get((own + 1) % programs.len())?.clone();
+        Some(Self { source, user, destination, other: hosts[other].clone(), revoked })
     }
 
     fn options(&self, agent: &AgentHost) -> ProxyOptions {
@@ -67,7 +70,7 @@ impl Pair {
             remotes: vec![format!("{remote}:{MESH_PORT}")],
         };
         let revoked = Upstream {
-            target: UpstreamTarget::Service(name(&self.source)),
+            target: UpstreamTarget::Service(name(&self.revoked.0)),
             listen: ([127, 0, 0, 1], revoked_upstream::LISTEN_PORT).into(),
             remotes: vec![format!("127.0.0.1:{}", revoked_upstream::REMOTE_PORT)],
         };
@@ -94,7 +97,7 @@ pub(super) async fn run(mut beside: Beside) {
         proxy::run(options, ports, Box::new(|_| ())).await.expect("nobody else listens there");
     });
     tokio::task::spawn_local(repeat());
-    tokio::task::spawn_local(revoked_upstream::run(Beside::new(&shared, &agent, "revoked upstream"), pair.user));
+    tokio::task::spawn_local(revoked_upstream::run(Beside::new(&shared, &agent, "revoked upstream"), pair.revoked.1));
     while beside.goes_on().await {
         let connected = SimulatedNetwork.connect(&format!("127.0.0.1:{UPSTREAM_PORT}")).await;
         let Ok(mut connection) = connected else { continue };

@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use carrack_authority::{intention::Ground, spiffe::Name};
+use carrack_authority::{
+    intention::{ClientId, Ground},
+    spiffe::Name,
+};
 
 use super::*;
 use crate::{
@@ -121,8 +124,8 @@ fn fill(metrics: &Metrics) {
         not_after: Timestamp::EPOCH,
     }]);
     metrics.count_decision(true, Ground::TrustDomain);
-    let client = "spiffe://td/ns/default/dc/dc1/svc/api".parse().unwrap();
-    metrics.count_flow(&carrack_authority::intention::ClientId::Local(client), &Name::parse("service", "web").unwrap(), true);
+    let client = ClientId::Local("spiffe://td/ns/default/dc/dc1/svc/api".parse().unwrap());
+    metrics.count_flow(&client, &Name::parse("service", "web").unwrap(), true);
     metrics.connections(Port::Http).set(0);
     metrics.show_agent(&AgentReading {
         server: 0,
