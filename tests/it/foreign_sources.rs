@@ -105,7 +105,7 @@ fn only_an_intention_with_the_full_id_admits_a_partner() {
     federation.expect("spiffe://stranger.test/billing", false);
     assert!(federation.run("intention list").contains(PARTNER_WORKLOAD));
 
-    // The intentions stay, but admit nobody without the partner's roots.
+    // The intentions stay, but admit no client without the partner's roots.
     federation.run("bundle delete partner.test");
     PARTNERS.iter().for_each(|client| federation.expect(client, false));
     federation.run(&format!("intention delete {PARTNER_WORKLOAD} web"));

@@ -178,7 +178,7 @@ async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Out
     if entry.roots == 0 && entry.jwt_keys == 0 {
         output.line("The bundle has no usable keys, so every SVID of this trust domain is rejected.")?;
     } else {
-        output.line(&format!("{roots} and {keys} of JWT-SVIDs vouch for this trust domain now."))?;
+        output.line(&format!("The bundle of this trust domain now has {roots} and {keys} for JWT-SVIDs."))?;
     }
     match entry.url {
         Some(_) => {

@@ -109,7 +109,7 @@ fn websocket_program() -> SocketAddr {
     })
 }
 
-/// Opens a WebSocket and says something: the status of the answer, and what came back.
+/// Opens a WebSocket and sends a message. Returns the response status and the reply.
 fn websocket(address: SocketAddr) -> std::io::Result<(String, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(wait::PATIENCE))?;

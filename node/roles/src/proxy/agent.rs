@@ -1,4 +1,4 @@
-//! What the proxy has from the agent of its host: its leaf as it changes, and the decisions about its clients.
+//! The proxy's client of the local agent: it watches the proxy's certificate and requests authorization decisions.
 
 use std::{
     path::PathBuf,

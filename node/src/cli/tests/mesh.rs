@@ -56,5 +56,5 @@ fn a_bundle_that_has_not_come_vouches_for_nobody_yet() {
     };
     assert!(federated(Value::Null).starts_with("Its bundle is being asked for."));
     let come = federated(json!({ "keys": [] }));
-    assert!(come.starts_with("1 root and 2 keys of JWT-SVIDs vouch for this trust domain now."), "{come}");
+    assert!(come.starts_with("The bundle of this trust domain now has 1 root and 2 keys for JWT-SVIDs."), "{come}");
 }
