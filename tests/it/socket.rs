@@ -100,6 +100,30 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
 }
 
 #[test]
+fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
+    let (cluster, mut agent, _directory, socket) = form();
+    bind(&cluster, "web");
+    let _proxy = Proxy::start("web", &socket, &["--listen", &free_address().to_string(), "--to", "127.0.0.1:1"]);
+    let wait_for_leaves = |count: usize| {
+        wait::until("the proxy's certificate", || {
+            let listed = cluster.carrack(&["leaf", "list"]).expect_output();
+            wait::holds(listed.matches("/svc/web").count() == count, || listed.clone())
+        });
+    };
+    wait_for_leaves(1);
+    agent.kill();
+    agent.start(None);
+    wait_for_leaves(2);
+    cluster.carrack(&["ca", "rotate"]).expect_output();
+    let status = wait::until("only the abandoned certificate to remain", || {
+        let status = cluster.carrack(&["ca", "status"]).expect_output();
+        wait::holds(status.contains("after a restart"), || status.clone()).map(|()| status)
+    });
+    assert_eq!(status.matches("after a restart").count(), 1, "{status}");
+    cluster.carrack(&["ca", "status", "--watch"]).expect_output();
+}
+
+#[test]
 fn a_program_that_no_rule_names_is_nobody_until_one_does() {
     let (cluster, agent, _directory, socket) = form();
     let (program, inbound) = (repeating_program().to_string(), free_address().to_string());

@@ -155,6 +155,8 @@ struct Unattended {
     #[serde(default)]
     slot: String,
     not_after: String,
+    #[serde(default)]
+    abandoned: bool,
     #[serde(skip)]
     spelling: Spelling,
 }
@@ -244,6 +246,13 @@ impl CaStatus {
 fn unattended_lines(root: &Root) -> Vec<String> {
     let line = |leaf: &Unattended| {
         let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
+        if leaf.abandoned {
+            return format!(
+                "  an agent replaced its certificate for {identity} after a restart, and the old one expires {}; `carrack leaf revoke {serial}` \
+                 releases the root earlier",
+                visible(&leaf.not_after)
+            );
+        }
         let again = leaf.again();
         format!(
             "  nobody renews {identity}, which ends {}: {again} replaces it, `carrack leaf revoke {serial}` has it refused",

@@ -7,9 +7,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use axum::response::Response;
 use carrack_authority::{
     State,
+    acl::AccessorId,
     compromise::CompromisedServer,
     id::NodeId,
-    issuance::{IssuanceRecord, Keeper},
+    issuance::{Grant, IssuanceRecord, Keeper},
     member::Member,
     plan::rotate::{follow_waits, held, rotate},
     root::{Ca, Root, RootPhase},
@@ -20,7 +21,10 @@ use carrack_authority::{
 use carrack_roles::{leader::rotate::ROTATE, server::desk::halt_unknown};
 use serde::Serialize;
 
-use super::{call::Call, cluster, compromise::waits, error::HttpError, issuers::revoked_issuer_advice, span};
+use super::{
+    call::Call, cluster, compromise::waits, error::HttpError, issuers::revoked_issuer_advice, login::callers::UNIX,
+    span,
+};
 
 /// The most leaves under a retired root among which those are looked for that nobody renews.
 const UNATTENDED_AMONG_MAX: u64 = 1000;
@@ -152,6 +156,8 @@ struct UnattendedEntry {
     serial_number: String,
     slot: String,
     not_after: String,
+    /// Whether an agent held it for a login that a newer one has replaced, for example after a restart of the agent.
+    abandoned: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -343,15 +349,30 @@ fn unattended(state: &State, root: &Root) -> (u64, Vec<UnattendedEntry>) {
     if root.phase != RootPhase::Retired || !(1..=UNATTENDED_AMONG_MAX).contains(&current()) {
         return (0, Vec::new());
     }
-    let is_unattended = |record: &&IssuanceRecord| matches!(record.issuance.holder.keeper, Keeper::Login(_));
+    let replaced = replaced_socket_logins(state);
+    let is_abandoned =
+        |record: &IssuanceRecord| matches!(&*record.issuance.grant, Grant::Token(token) if replaced.contains(token));
+    let is_unattended =
+        |record: &&IssuanceRecord| matches!(record.issuance.holder.keeper, Keeper::Login(_)) || is_abandoned(record);
     let records: Vec<&IssuanceRecord> = state.in_use_under(root.made.id).filter(is_unattended).collect();
     let entry = |record: &&IssuanceRecord| UnattendedEntry {
         identity: record.issuance.identity.to_string(),
         serial_number: record.issuance.serial.to_string(),
         slot: record.issuance.holder.slot.to_string(),
         not_after: record.issuance.not_after.to_string(),
+        abandoned: is_abandoned(record),
     };
     (records.len() as u64, records.iter().take(UNATTENDED_SHOWN_MAX).map(entry).collect())
+}
+
+/// The tokens of programs that have logged in again at an agent's socket. An agent keeps these tokens in memory, so after a restart it never
+/// renews their leaves. A token's description identifies the node and the program.
+fn replaced_socket_logins(state: &State) -> BTreeSet<AccessorId> {
+    let is_unix = |name: &Name| state.logins().method(name).is_some_and(|method| method.kind == UNIX);
+    let mut logins: Vec<_> =
+        state.acl().tokens().filter(|token| token.auth_method.as_ref().is_some_and(is_unix)).collect();
+    logins.sort_by_key(|token| (&token.description, token.created));
+    logins.windows(2).filter(|pair| pair[0].description == pair[1].description).map(|pair| pair[0].accessor).collect()
 }
 
 fn datacenters(state: &State, standings: &[(Name, Standing)], now: Timestamp) -> Vec<DatacenterEntry> {
