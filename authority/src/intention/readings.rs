@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 
 use super::canonical::{Ambiguous, canonical_path, unescape};
 
-/// The canonical path first, then every other path that a server may resolve the request to. There are at most 24.
+/// The canonical path first, then every other path that a server may resolve the request to. There are at most 48.
 ///
 /// Servers differ in what `;` means: it is part of the name, starts a parameter of the segment (servlet containers), or starts the query
-/// (Fastify). They also differ in whether `//` is merged before or after `..` is resolved. A proxy in front may have decoded or
-/// normalized the path already.
+/// (Fastify). They also differ in whether `//` is merged before or after `..` is resolved, and in whether a final dot segment
+/// leaves a trailing slash. A proxy in front may have decoded or normalized the path already.
 pub(super) fn path_readings(path: &str) -> Result<Vec<String>, Ambiguous> {
     let canonical = canonical_path(path)?;
     let decoded = unescape(path)?;
-    if !decoded.contains(';') && !decoded.contains("//") {
+    let ends_in_dot_segment = decoded.ends_with("/.") || decoded.ends_with("/..");
+    if !decoded.contains(';') && !decoded.contains("//") && !ends_in_dot_segment {
         return Ok(vec![canonical]);
     }
     let mut others = BTreeSet::new();
@@ -22,6 +23,10 @@ pub(super) fn path_readings(path: &str) -> Result<Vec<String>, Ambiguous> {
             others.insert(canonical_path(reading)?);
             others.insert(canonical_path(&resolve_dot_segments(&unescape(reading)?))?);
         }
+    }
+    if ends_in_dot_segment {
+        let without_slash = others.iter().filter_map(|path| path.strip_suffix('/')).filter(|path| !path.is_empty());
+        others.extend(without_slash.map(str::to_owned).collect::<Vec<_>>());
     }
     others.remove(&canonical);
     Ok([canonical].into_iter().chain(others).collect())
@@ -66,6 +71,9 @@ mod tests {
         for (path, expected) in [
             ("/a/../b/%63", &["/b/c"][..]),
             ("//a//b", &["/a/b"]),
+            ("/secret/%2e", &["/secret/", "/secret"]),
+            ("/secret;x/a/..", &["/secret;x/", "/secret", "/secret/", "/secret;x"]),
+            ("/a/..", &["/"]),
             ("/secret;x", &["/secret;x", "/secret"]),
             ("/secret%3Bx", &["/secret;x", "/secret"]),
             ("/;/admin/x", &["/;/admin/x", "/", "/admin/x"]),
