@@ -63,8 +63,13 @@ impl Federation {
     }
 
     fn ext_authz(&self, client: &str, http: Option<HttpRequest>) -> Result<bool, String> {
+        self.ext_authz_with_leaf(client, "", http)
+    }
+
+    /// `certificate` is URL-encoded PEM.
+    fn ext_authz_with_leaf(&self, client: &str, certificate: &str, http: Option<HttpRequest>) -> Result<bool, String> {
         let attributes = AttributeContext {
-            source: Some(Peer { principal: client.into(), ..Peer::default() }),
+            source: Some(Peer { principal: client.into(), certificate: certificate.into() }),
             request: Some(Request { http }),
             ..AttributeContext::default()
         };
@@ -139,6 +144,25 @@ fn a_partners_chain_must_lead_to_the_partners_own_bundle() {
         let chain = fs::read_to_string(leaf.leaf).expect("the leaf is saved");
         let question = json!({ "Target": "web", "ClientCertURI": PARTNER_API, "ClientCert": chain });
         assert_eq!(federation.authorize(&question), [expected; 2]);
+    }
+}
+
+/// Envoy verifies a certificate only during the handshake, and a SPIRE leaf has no intermediate that would trigger a check in the agent.
+#[test]
+fn ext_authz_verifies_a_partners_leaf_that_was_presented_without_intermediates() {
+    let federation = Federation::form("deny");
+    federation.run(&format!("intention create --allow {PARTNER_API} web"));
+    federation.expect(PARTNER_API, true);
+    let files = LeafFiles::make(&federation.partner, "api", federation.directory.path());
+    let chain = fs::read_to_string(files.leaf).expect("the leaf is saved");
+    let leaf = chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("a certificate");
+    let encode = |pem: &str| pem.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+    // The leaf alone does not lead to the partner's root. Without the header, the proxy may have omitted the intermediates.
+    for (presented, expected) in [(Some(chain.as_str()), true), (Some(leaf), false), (None, true)] {
+        let header = presented.map(|pem| ("x-forwarded-client-cert".into(), format!("Chain=\"{}\"", encode(pem))));
+        let (method, path, headers) = ("GET".into(), "/".into(), header.into_iter().collect());
+        let http = HttpRequest { method, path, headers, ..HttpRequest::default() };
+        assert_eq!(federation.ext_authz_with_leaf(PARTNER_API, &encode(leaf), Some(http)), Ok(expected));
     }
 }
 

@@ -39,6 +39,8 @@ pub struct ShownCertificate {
     pub facts: CertificateFacts,
     /// Those that the client has shown behind it.
     pub above: Vec<Der>,
+    /// Whether the client is known to have presented nothing more. Otherwise an empty `above` may mean that the proxy omitted the chain.
+    pub is_whole_chain: bool,
 }
 
 /// What is known here.
@@ -202,7 +204,9 @@ fn refused(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, how: &str) -> S
 /// of its issuer counts for nothing: who has a revoked issuer's key writes what he likes. The signatures count.
 fn wrong_issuer(client: &ClientId, shown: &ShownCertificate, known: &Known<'_>) -> Option<(Ground, String)> {
     let first = known.revoked_issuers.all().next();
-    if shown.above.is_empty() && first.is_none() {
+    // A partner's root may sign leaves directly. Our own leaves always come with an issuer.
+    let is_verifiable = !shown.above.is_empty() || (shown.is_whole_chain && matches!(client, ClientId::Foreign(_)));
+    if !is_verifiable && first.is_none() {
         return None;
     }
     let revoked = |der: &Der| {
@@ -216,7 +220,7 @@ fn wrong_issuer(client: &ClientId, shown: &ShownCertificate, known: &Known<'_>) 
     let issuer = above().find_map(revoked).filter(|_| leads_to_root(client, shown, &all, known).is_ok());
     let reason = match (issuer, first) {
         (Some(issuer), _) => refused(&issuer, "it has issued the client's certificate"),
-        (None, Some(first)) if shown.above.is_empty() => refused(
+        (None, Some(first)) if !is_verifiable => refused(
             first,
             "ClientCert is the client's certificate alone, and does not show that another one has issued it: pass all that the client shows",
         ),
@@ -361,7 +365,7 @@ mod tests {
             let facts = CertificateFacts::read(leaf.as_bytes()).unwrap();
             let above = above.iter().map(|certificate| certificate.der.clone()).collect();
             let (target, client) = (name("db"), ClientId::parse(&facts.uris[0], &trust_domain()).unwrap());
-            let shown = ShownCertificate { der: leaf, facts, above };
+            let shown = ShownCertificate { der: leaf, facts, above, is_whole_chain: false };
             let asked =
                 Connection { target: &target, client: &client, serial: None, certificate: Some(&shown), request: None };
             let revoked = is_revoked.then(|| RevokedIssuer {
@@ -447,7 +451,7 @@ mod tests {
             authorize([&allow(source, "db")], &asked, &known)
         };
         let allowed = ask(id, id, Action::Deny);
-        let reason = format!("Matched L4 intention: default/{id} => default/db (Precedence: 9, Action: ALLOW)");
+        let reason = format!("Matched L4 intention: {id} => default/db (Precedence: 9, Action: ALLOW)");
         assert_eq!((allowed.is_allowed, allowed.ground, allowed.reason), (true, Ground::L4Intention, reason));
         for (source, client) in [("*", id), ("web", id), (id, "spiffe://example.org/ns/shop/sa/api")] {
             let denied = ask(source, client, Action::Allow);

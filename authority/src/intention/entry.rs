@@ -311,8 +311,10 @@ impl Intention {
 impl fmt::Display for Intention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (source, destination, precedence) = (&self.source, &self.destination, self.precedence());
-        let (from, to) = (source.namespace(), destination.namespace());
-        write!(f, "{from}/{} => {to}/{} (", source.name(), destination.name())?;
+        if !source.is_full_id() {
+            write!(f, "{}/", source.namespace())?;
+        }
+        write!(f, "{} => {}/{} (", source.name(), destination.namespace(), destination.name())?;
         if let Some(id) = self.legacy_id {
             write!(f, "ID: {id}, ")?;
         }

@@ -42,7 +42,7 @@ pub enum BundleCommand {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Trust another trust domain, and ask for its bundle again and again
+    /// Trust another trust domain, and poll its bundle endpoint
     Federate(FederateArgs),
     /// Trust another trust domain no more
     Delete {
@@ -118,7 +118,7 @@ impl BundleCommand {
                         or_dash(entry.trouble),
                     ]
                 });
-                output.table(["Trust domain", "Roots", "JWT keys", "Came", "Asked for at", "Trouble"], rows)
+                output.table(["Trust domain", "Roots", "JWT keys", "Last changed", "Endpoint", "Error"], rows)
             }
             Self::Set { trust_domain, file } => {
                 let body = json!({ "Bundle": read_file(file)? });
@@ -133,7 +133,7 @@ impl BundleCommand {
                 client.delete(&format!("{ROUTE}/{}", segment(trust_domain))).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Deleted": trust_domain })),
-                    Format::Table => output.line("The trust domain is trusted no more."),
+                    Format::Table => output.line("The bundle is deleted. Intentions with sources in this trust domain remain, but admit no client."),
                 }
             }
         }
@@ -169,8 +169,7 @@ async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Out
     }
     let entry: Entry = client.typed(ROUTE, &answer)?;
     if answer["Bundle"].is_null() {
-        return output
-            .line("Its bundle is being asked for. `carrack bundle list` shows whether it has come, and if not, why.");
+        return output.line("carrack is fetching the bundle. `carrack bundle list` shows the result.");
     }
     entry.ignored.iter().for_each(|ignored| output.note(ignored));
     let count = |count: usize, name: &str| format!("{count} {name}{}", if count == 1 { "" } else { "s" });
@@ -181,9 +180,7 @@ async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Out
         output.line(&format!("The bundle of this trust domain now has {roots} and {keys} for JWT-SVIDs."))?;
     }
     match entry.url {
-        Some(_) => {
-            output.line("Its bundle is asked for again and again. `carrack bundle list` shows trouble with that.")
-        }
+        Some(_) => output.line("carrack polls the endpoint. `carrack bundle list` shows fetch errors."),
         None => Ok(()),
     }
 }

@@ -36,8 +36,14 @@ pub(crate) struct Question {
 
 impl Question {
     /// About a connection that a proxy has accepted. `chain`: what the client has shown, as far as the proxy passes it on.
-    pub(crate) fn of_connection(target: Name, client: ClientId, chain: Option<&str>) -> Result<Self, HttpError> {
+    pub(crate) fn of_connection(
+        target: Name,
+        client: ClientId,
+        chain: Option<&str>,
+        is_whole_chain: bool,
+    ) -> Result<Self, HttpError> {
         let certificate = chain.map(client_certificate).transpose()?;
+        let certificate = certificate.map(|shown| ShownCertificate { is_whole_chain, ..shown });
         let serial = certificate.as_ref().map(|shown| shown.facts.serial);
         Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
     }
@@ -142,7 +148,7 @@ fn shown_certificate(chain: Vec<Der>) -> Option<ShownCertificate> {
     let mut chain = chain.into_iter();
     let der = chain.next()?;
     let facts = CertificateFacts::read(der.as_bytes()).ok()?;
-    Some(ShownCertificate { der, facts, above: chain.collect() })
+    Some(ShownCertificate { der, facts, above: chain.collect(), is_whole_chain: false })
 }
 
 /// Consul's answer.

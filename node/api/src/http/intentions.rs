@@ -166,7 +166,10 @@ impl Explained {
         };
         Self {
             allowed: decision.is_allowed,
-            reason: decision.reason(),
+            reason: match (source, &intention) {
+                (Source::FullId(_), None) => "No intention has this SPIFFE ID as its source".into(),
+                _ => decision.reason(),
+            },
             detail: decision.detail(),
             intention,
             beaten: decision.beaten.iter().map(|row| IntentionEntry::of(row)).collect(),

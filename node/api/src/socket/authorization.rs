@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     intention::{
-        Authorized, ClientId, Request as HttpLook,
+        Authorized, ClientId, Ground, Request as HttpLook,
         claims::{Claim, VerifiedClaims},
     },
     spiffe::{Name, TrustDomain},
@@ -28,6 +28,8 @@ const CLIENT_CERTIFICATE: &str = "x-forwarded-client-cert";
 const IN_PLACE: i32 = 2;
 /// What a client that is denied reads: no names.
 const DENIED: &str = "access denied: no intention allows it\n";
+/// The response if the client's certificate was refused before any intention was considered.
+const UNTRUSTED: &str = "access denied: the client certificate is not trusted\n";
 
 pub(super) struct Authorization(Arc<Identities>);
 
@@ -71,12 +73,12 @@ fn decoded(text: &str) -> Option<String> {
 }
 
 /// The chain that the client has shown: its certificate as Envoy passes it on, and what is above it where a header says that. A client can
-/// write that header too, so it counts only if it begins with the certificate.
-fn shown_chain(certificate: &str, headers: &[(String, String)]) -> Option<String> {
+/// write that header too, so it counts only if it begins with the certificate. Also returns whether the header supplied the whole chain.
+fn shown_chain(certificate: &str, headers: &[(String, String)]) -> Option<(String, bool)> {
     let leaf = decoded(certificate).filter(|leaf| !leaf.is_empty())?;
     let noted = headers.iter().rev().find(|(name, _)| name == CLIENT_CERTIFICATE);
     let chain = noted.and_then(|(_, noted)| decoded(noted.rsplit_once("Chain=\"")?.1.split_once('"')?.0));
-    Some(chain.filter(|chain| chain.starts_with(leaf.trim_end())).unwrap_or(leaf))
+    Some(chain.filter(|chain| chain.starts_with(leaf.trim_end())).map_or((leaf, false), |chain| (chain, true)))
 }
 
 /// The request's headers, including `:authority`, under which Envoy sends `Host`.
@@ -120,16 +122,18 @@ fn without_chain(client: &ClientId) -> OkHttpResponse {
     OkHttpResponse { headers: vec![HeaderValueOption { header: Some(header), append_action: IN_PLACE }] }
 }
 
-fn answer(Authorized { is_allowed, reason, .. }: Authorized, ok_response: Option<OkHttpResponse>) -> CheckResponse {
+fn answer(Authorized { is_allowed, ground, reason }: Authorized, ok_response: Option<OkHttpResponse>) -> CheckResponse {
     let noted = Value { kind: Some(Kind::StringValue(reason.clone())) };
     let dynamic_metadata = Some(Struct { fields: BTreeMap::from([("reason".to_owned(), noted)]) });
     if is_allowed {
         let status = Some(Verdict::default());
         return CheckResponse { status, denied_response: None, ok_response, dynamic_metadata };
     }
+    let is_untrusted = matches!(ground, Ground::Revoked | Ground::RevokedIssuer | Ground::Certificate);
+    let body = if is_untrusted { UNTRUSTED } else { DENIED }.into();
     CheckResponse {
         status: Some(Verdict { code: Code::PermissionDenied.into(), message: reason }),
-        denied_response: Some(DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), body: DENIED.into() }),
+        denied_response: Some(DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), body }),
         ok_response: None,
         dynamic_metadata,
     }
@@ -169,10 +173,10 @@ impl Authorization {
         };
         let http = asked.request.unwrap_or_default().http;
         let headers = http.as_ref().map(headers).unwrap_or_default();
-        let chain = shown_chain(&peer.certificate, &headers);
+        let (chain, is_whole_chain) = shown_chain(&peer.certificate, &headers).unzip();
         let is_noted = headers.iter().any(|(name, _)| name == CLIENT_CERTIFICATE);
         let shortened = is_noted.then(|| without_chain(&client));
-        let question = Question::of_connection(target, client, chain.as_deref());
+        let question = Question::of_connection(target, client, chain.as_deref(), is_whole_chain == Some(true));
         let question = question.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let look = http.as_ref().map(|http| {
             let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -203,9 +207,9 @@ mod tests {
     fn a_chain_counts_if_it_begins_with_the_certificate_that_envoy_has_seen() {
         let noted = |text: &str| vec![(CLIENT_CERTIFICATE.to_owned(), text.to_owned())];
         let text = r#"Chain="forged";URI=spiffe://td/a,By=spiffe://td/b;Chain="leaf%0Aissuer%0A";URI=spiffe://td/c"#;
-        assert_eq!(shown_chain("leaf%0A", &noted(text)).as_deref(), Some("leaf\nissuer\n"));
-        assert_eq!(shown_chain("other%0A", &noted(text)).as_deref(), Some("other\n"));
-        assert_eq!(shown_chain("leaf%0A", &noted("URI=spiffe://td/a")).as_deref(), Some("leaf\n"));
+        assert_eq!(shown_chain("leaf%0A", &noted(text)), Some(("leaf\nissuer\n".into(), true)));
+        assert_eq!(shown_chain("other%0A", &noted(text)), Some(("other\n".into(), false)));
+        assert_eq!(shown_chain("leaf%0A", &noted("URI=spiffe://td/a")), Some(("leaf\n".into(), false)));
         assert_eq!(shown_chain("", &noted(text)), None);
         assert_eq!(decoded("a%2"), None);
         assert_eq!(decoded("a%zz"), None);

@@ -48,6 +48,10 @@ impl ExpectedPeer {
             Self::Id(expected) => Err(format!("{expected} was expected, and this is {id}")),
             Self::Service(expected) => match id.to_spiffe_id().filter(|_| trust.is_own(id)).map(|id| id.path) {
                 Some(SpiffePath::Service { service, .. }) if service == *expected => Ok(()),
+                _ if !trust.is_own(id) => Err(format!(
+                    "the service {expected} was expected, and this is {id} of another trust domain; to connect to it, use its full SPIFFE ID in \
+                     --upstream"
+                )),
                 _ => Err(format!("the service {expected} was expected, and this is {id}")),
             },
         }

@@ -54,7 +54,7 @@ fn a_bundle_that_has_not_come_vouches_for_nobody_yet() {
         let server = Canned::start(vec![("PUT /v1/carrack/bundles/acme.example", 200, answer.to_string())]);
         server.output(&["bundle", "federate", "acme.example", url])
     };
-    assert!(federated(Value::Null).starts_with("Its bundle is being asked for."));
+    assert!(federated(Value::Null).starts_with("carrack is fetching the bundle."));
     let come = federated(json!({ "keys": [] }));
     assert!(come.starts_with("The bundle of this trust domain now has 1 root and 2 keys for JWT-SVIDs."), "{come}");
 }
