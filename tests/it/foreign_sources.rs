@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
+const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 const PARTNER_API: &str = "spiffe://partner.test/ns/default/dc/dc1/svc/api";
 const PARTNER_ACCOUNT: &str = "spiffe://partner.test/ns/shop/sa/api";
 const PARTNER_WORKLOAD: &str = "spiffe://partner.test/billing";
@@ -54,8 +55,7 @@ impl Federation {
     /// The decisions of the server's and the agent's `authorize`.
     fn authorize(&self, question: &Value) -> [bool; 2] {
         [self.ours.any().client(), self.agent.client()].map(|client| {
-            let answer =
-                client.with_token(&self.ours.token).send("POST", "/v1/agent/connect/authorize", Some(question));
+            let answer = client.with_token(&self.ours.token).send("POST", AUTHORIZE, Some(question));
             let answer = answer.expect("a response");
             assert_eq!(answer.status, 200, "{}", answer.body);
             answer.json()["Authorized"] == true
@@ -107,7 +107,12 @@ fn only_an_intention_with_the_full_id_admits_a_partner() {
         PARTNERS[index + 1..].iter().for_each(|other| federation.expect(other, false));
     }
     federation.expect("spiffe://partner.test/ns/default/dc/dc2/svc/api", false);
-    federation.expect("spiffe://stranger.test/billing", false);
+    assert_eq!(federation.ext_authz("spiffe://stranger.test/billing", None), Ok(false));
+    let unknown_path = json!({ "Target": "web", "ClientCertURI": "spiffe://stranger.test/billing" });
+    for client in [federation.ours.any().client(), federation.agent.client()] {
+        let response = client.with_token(&federation.ours.token).send("POST", AUTHORIZE, Some(&unknown_path));
+        assert_eq!(response.expect("a response").status, 400);
+    }
     assert!(federation.run("intention list").contains(PARTNER_WORKLOAD));
 
     // The intentions stay, but admit no client without the partner's roots.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::{body::Bytes, response::Response};
 use carrack_authority::{
     State,
+    given::Given,
     id::Serial,
     intention::{Authorized, ClientId, Connection, Known, Party, Request, ShownCertificate, authorize as decide},
     key::Der,
@@ -75,6 +76,18 @@ impl Question {
             serial: given.or_else(|| certificate.as_ref().map(|shown| shown.facts.serial)),
             certificate,
         })
+    }
+
+    /// Rejects a path that carrack does not issue, as Consul does, unless `is_expected`: its trust domain is federated, or an intention
+    /// names the ID.
+    pub(super) fn check_client_path(&self, is_expected: impl FnOnce(&TrustDomain) -> bool) -> Result<(), HttpError> {
+        match &self.client {
+            ClientId::Foreign(id) if id.to_spiffe_id().is_none() && !is_expected(id.trust_domain()) => {
+                let error = SpiffeError::UnknownPath(Given::new(id.as_str()).to_string());
+                Err(HttpError::BadRequest(format!("ClientCertURI is not a valid identity: {error}")))
+            }
+            ClientId::Foreign(_) | ClientId::Local(_) => Ok(()),
+        }
     }
 
     /// The namespace of the client or the target, if that is a deleted one.
@@ -199,6 +212,7 @@ pub(super) async fn answer(call: Call) -> Result<Response, HttpError> {
         Some(source) => state.intentions().about(&source, &question.target).collect(),
         None => Vec::new(),
     };
+    question.check_client_path(|partner| !rows.is_empty() || state.federated_bundle(partner).is_some())?;
     let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
     call.edge.context.metrics.count_decision(answered.is_allowed, answered.ground);
     Ok(call.json(&Answered::from(answered))?.with_freshness(view.freshness).into_response())

@@ -91,6 +91,11 @@ pub(super) async fn answer(call: HostCall) -> Result<Response, HttpError> {
     let told = call.edge.told_of(&question, secret).await.map_err(of_unknown)?;
     // What was waited for took its time: nothing of before a sleep decides, and no token that was deleted meanwhile asks.
     call.expect(&question.needs()).await?;
+    question.check_client_path(|partner| {
+        let is_named = question.client.source().is_some_and(|source| told.intentions.about(&source).next().is_some());
+        is_named
+            || call.edge.followed.bundle().is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
+    })?;
     let answered = call.edge.decide(&question, &told, None);
     let answered = answered.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
     call.edge.see(&question, &answered);
