@@ -48,6 +48,7 @@ use crate::{
     starts::Starts,
     state_machine::StateMachine,
     status::{Leadership, MembershipId, MembershipView, Metrics, Role, Status, leadership_of, replication_of},
+    tuning::Tuning,
     type_config::TypeConfig,
     watch::TooManyWatchers,
 };
@@ -86,6 +87,7 @@ pub(crate) struct Core {
     pub(crate) snapshot_silence: Duration,
     sending: Arc<Transfers>,
     pub(crate) heard: Heard,
+    pub(crate) tuning: Tuning,
     /// A leader that was not heard for so long leads nobody here.
     silent_after: Duration,
     /// Who knows the agents that follow this server.

@@ -74,7 +74,10 @@ impl Tuning {
     pub(crate) fn config(&self) -> Result<Config, ConfigError> {
         let config = Config {
             cluster_name: "carrack".to_owned(),
-            heartbeat_interval: millis(self.heartbeat),
+            // `send_heartbeats` sets the pace. openraft uses this value as the timeout of a heartbeat, and a fifth of it as the resolution
+            // of the election timer.
+            heartbeat_interval: millis(self.heartbeat_timeout()),
+            enable_heartbeat: false,
             election_timeout_min: millis(self.election_min),
             election_timeout_max: millis(self.election_max),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.entries_per_snapshot),
@@ -94,6 +97,22 @@ impl Tuning {
             ..Config::default()
         };
         config.validate()
+    }
+
+    /// The longest timeout that openraft accepts: just below the minimum election timeout, which is also the timeout of a vote.
+    fn heartbeat_timeout(&self) -> Duration {
+        if planted::is(Bug::RpcTimeoutFromHeartbeat) {
+            return self.heartbeat;
+        }
+        self.election_min.saturating_sub(Duration::from_millis(1)).max(self.heartbeat)
+    }
+
+    /// The longest round-trip time between servers that these timeouts support, with a margin for jitter and disk writes.
+    ///
+    /// A vote or a heartbeat must complete within `election_min`. The leader's lease lasts `election_max`, and must cover one heartbeat
+    /// interval and two round trips.
+    pub(crate) fn round_trip_max(&self) -> Duration {
+        (self.election_min / 2).min(self.election_max.saturating_sub(self.heartbeat) * 2 / 5)
     }
 
     pub(crate) fn keep(&self) -> Keep {

@@ -28,6 +28,8 @@ pub struct Cluster {
     /// The tokens with which the servers after the first joined.
     pub join_tokens: Vec<String>,
     wan: Option<Wan>,
+    /// The network between its own servers; `None`: they connect directly.
+    links: Option<Wan>,
     directory: TempDir,
 }
 
@@ -47,7 +49,7 @@ impl Cluster {
     /// Panics if it does not form.
     #[track_caller]
     pub fn form_with(size: usize, flags: &[&str]) -> Self {
-        Self::begin(size, flags, None, None, None)
+        Self::begin(size, flags, None, None, None, None)
     }
 
     /// The same, of another build than the one under test.
@@ -56,7 +58,16 @@ impl Cluster {
     /// Panics if it does not form.
     #[track_caller]
     pub fn form_of(program: &Path, size: usize) -> Self {
-        Self::begin(size, &[], None, None, Some(program))
+        Self::begin(size, &[], None, None, Some(program), None)
+    }
+
+    /// A datacenter whose servers reach each other over `links`.
+    ///
+    /// # Panics
+    /// Panics if it does not form.
+    #[track_caller]
+    pub fn form_over(size: usize, links: &Wan) -> Self {
+        Self::begin(size, &[], None, None, None, Some(links.clone()))
     }
 
     /// The same as the primary of others, which reach it over this WAN.
@@ -65,7 +76,7 @@ impl Cluster {
     /// Panics if it does not form.
     #[track_caller]
     pub fn form_primary(size: usize, wan: &Wan) -> Self {
-        Self::begin(size, &[], Some(wan.clone()), None, None)
+        Self::begin(size, &[], Some(wan.clone()), None, None, None)
     }
 
     /// A secondary of `size` voters, over the primary's WAN.
@@ -76,7 +87,7 @@ impl Cluster {
     pub fn form_secondary(size: usize, datacenter: &str, primary: &Self) -> Self {
         let token = primary.federation_token(datacenter);
         let joins = Some((token.as_str(), primary.token.as_str()));
-        Self::begin(size, &["--datacenter", datacenter], primary.wan.clone(), joins, None)
+        Self::begin(size, &["--datacenter", datacenter], primary.wan.clone(), joins, None, None)
     }
 
     /// `joins`: the federation token of a secondary, and the management token, which it will know.
@@ -87,11 +98,14 @@ impl Cluster {
         wan: Option<Wan>,
         joins: Option<(&str, &str)>,
         program: Option<&Path>,
+        links: Option<Wan>,
     ) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
         let mut first = Server::new(NAMES[0], directory.path());
         first.program = program.map(Path::to_owned);
         first.advertised_wan = wan.as_ref().map(|wan| wan.before(first.wan));
+        first.advertised_raft_and_grpc =
+            links.as_ref().map(|links| (links.before(first.raft), links.before(first.grpc)));
         first.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let recovery = first.flags.clone();
         if !recovery.iter().any(|flag| flag == "--recovery-recipient") {
@@ -101,7 +115,7 @@ impl Cluster {
         first.flags = recovery;
         first.wait_until_ready();
         let token = joins.map_or_else(|| first_token(&first), |(_, management)| management.to_owned());
-        let mut cluster = Self { servers: vec![first], token, join_tokens: Vec::new(), wan, directory };
+        let mut cluster = Self { servers: vec![first], token, join_tokens: Vec::new(), wan, links, directory };
         cluster.wait_until_known(&cluster.token);
         for name in &NAMES[1..size] {
             cluster.add(name);
@@ -160,6 +174,8 @@ impl Cluster {
     pub fn start_joining_with(&mut self, name: &str, token: String) {
         let mut server = Server::new(name, self.directory.path());
         server.advertised_wan = self.wan.as_ref().map(|wan| wan.before(server.wan));
+        server.advertised_raft_and_grpc =
+            self.links.as_ref().map(|links| (links.before(server.raft), links.before(server.grpc)));
         server.flags = self.servers[0].flags.clone();
         server.program = self.servers[0].program.clone();
         server.start(Start::Join(&token));

@@ -49,6 +49,8 @@ pub struct Server {
     pub wan: SocketAddr,
     /// Where servers of other datacenters reach it, if it is not its WAN listener.
     pub advertised_wan: Option<SocketAddr>,
+    /// The addresses at which other servers reach its Raft and gRPC listeners, if there is a forwarder in between.
+    pub advertised_raft_and_grpc: Option<(SocketAddr, SocketAddr)>,
     /// Its plain HTTP listener.
     pub http: SocketAddr,
     /// Its HTTPS listener.
@@ -73,6 +75,7 @@ impl Server {
             grpc: free_address(),
             wan: free_address(),
             advertised_wan: None,
+            advertised_raft_and_grpc: None,
             http: free_address(),
             https: free_address(),
             flags: Vec::new(),
@@ -144,6 +147,14 @@ impl Server {
         arguments.extend(settings.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
         if let Some(address) = self.advertised_wan {
             arguments.extend(["--advertise-wan".into(), address.to_string()]);
+        }
+        if let Some((raft, grpc)) = self.advertised_raft_and_grpc {
+            arguments.extend([
+                "--advertise-raft".into(),
+                raft.to_string(),
+                "--advertise-grpc".into(),
+                grpc.to_string(),
+            ]);
         }
         arguments.extend(self.flags.clone());
         arguments

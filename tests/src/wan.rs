@@ -27,7 +27,7 @@ const CARRIED_BYTES_MAX: usize = 64 << 20;
 pub struct Wan(Arc<Line>);
 
 struct Line {
-    delay: Duration,
+    delay: watch::Sender<Duration>,
     is_cut: watch::Sender<bool>,
     carried: Mutex<Vec<u8>>,
 }
@@ -35,7 +35,16 @@ struct Line {
 impl Wan {
     /// A WAN on which every message takes this long.
     pub fn new(delay: Duration) -> Self {
-        Self(Arc::new(Line { delay, is_cut: watch::Sender::new(false), carried: Mutex::default() }))
+        Self(Arc::new(Line {
+            delay: watch::Sender::new(delay),
+            is_cut: watch::Sender::new(false),
+            carried: Mutex::default(),
+        }))
+    }
+
+    /// Changes the one-way delay, also for open connections.
+    pub fn set_delay(&self, delay: Duration) {
+        self.0.delay.send_replace(delay);
     }
 
     /// The address under which a server's port is reached over the WAN.
@@ -82,8 +91,13 @@ async fn accept(line: Arc<Line>, listener: TcpListener, server: SocketAddr) {
 }
 
 async fn connect(line: &Line, stream: TcpStream, server: SocketAddr) {
+    // The TCP handshake takes one round trip.
+    let connected_at = Instant::now() + *line.delay.borrow() * 2;
+    sleep_until(connected_at).await;
     // A server that does not run refuses, as it would without a proxy.
     let Ok(onward) = TcpStream::connect(server).await else { return };
+    // Nagle's algorithm would add its own delay. The call fails only if the peer has already closed the connection.
+    let _ = (stream.set_nodelay(true), onward.set_nodelay(true));
     let (from_client, to_client) = stream.into_split();
     let (from_server, to_server) = onward.into_split();
     tokio::join!(carry(line, from_client, to_server), carry(line, from_server, to_client));
@@ -101,7 +115,8 @@ async fn send(line: &Line, mut from: impl AsyncRead + Unpin, sent: mpsc::Sender<
         match from.read(&mut chunk).await {
             Ok(0) | Err(_) => break,
             Ok(count) => {
-                if sent.send((Instant::now() + line.delay, chunk[..count].to_vec())).await.is_err() {
+                let arrives = Instant::now() + *line.delay.borrow();
+                if sent.send((arrives, chunk[..count].to_vec())).await.is_err() {
                     break;
                 }
             }

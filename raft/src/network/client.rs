@@ -1,4 +1,4 @@
-//! openraft's network: what it sends to one other server. Every call ends within the time that openraft gives it, and every
+//! openraft's network: what it sends to one other server. Every call has a timeout, and every
 //! failure is `Unreachable`, so that openraft backs off at once.
 
 use std::{
@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::id::NodeId;
+use carrack_authority::{
+    id::NodeId,
+    planted::{self, Bug},
+};
 use carrack_proto::{raft::Message, stored};
 use futures::{Stream, StreamExt, stream};
 use openraft::{
@@ -58,19 +61,26 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, self.links.connect(target, node.addr.clone()))
+        self.peer(target, node, self.links.connect(target, node.addr.clone()))
+    }
+
+    /// Uses the open connection: a new leader's first heartbeat must arrive before its voters start another election.
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
+        self.peer(target, node, self.links.control(target, &node.addr))
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, self.links.connect_for_snapshot(target, node.addr.clone()))
+        self.peer(target, node, self.links.connect_for_snapshot(target, node.addr.clone()))
     }
 }
 
 impl Network {
-    fn peer(&self, node: u64, client: Client) -> Peer {
+    fn peer(&self, target: u64, node: &BasicNode, client: Client) -> Peer {
         Peer {
-            node: NodeId(node),
+            node: NodeId(target),
             client,
+            control: self.links.control(target, &node.addr),
+            connect_timeout: self.links.connect_timeout(),
             silence_max: self.links.snapshot_silence(),
             snapshots: self.snapshots.clone(),
             published: self.published.clone(),
@@ -85,6 +95,9 @@ impl Network {
 pub(crate) struct Peer {
     node: NodeId,
     client: Client,
+    /// The shared connection, for votes. openraft creates a `Peer` for each vote, and a new connection would take two more round trips.
+    control: Client,
+    connect_timeout: Duration,
     silence_max: Duration,
     snapshots: Snapshots,
     published: Arc<Published>,
@@ -105,7 +118,7 @@ enum GivenUp {
         purging: u64,
     },
     /// Nothing of a snapshot moves any more.
-    #[error("nothing of the snapshot has moved for {silence_max:?}")]
+    #[error("nothing of the snapshot has moved for {}", carrack_authority::time::readable(*.silence_max))]
     StoodStill {
         /// The longest silence.
         silence_max: Duration,
@@ -123,7 +136,7 @@ async fn call<T: DeserializeOwned + Wire>(
     option: &RPCOption,
     answer: impl Future<Output = Result<Response<Message>, Status>>,
 ) -> Answer<T> {
-    let answer = timeout(option.soft_ttl(), answer).await.map_err(unreachable)?.map_err(unreachable)?;
+    let answer = timeout(option.hard_ttl(), answer).await.map_err(unreachable)?.map_err(unreachable)?;
     decode(answer.into_inner()).map_err(unreachable)
 }
 
@@ -164,7 +177,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let published = self.published.clone();
             let messages = requests.map(move |request| spoken(&published).encode(&request));
             let messages = messages.take_while(is_ok).filter_map(ok);
-            let answers = timeout(option.soft_ttl(), self.client.stream_append(messages)).await;
+            // Opening a replication stream includes the handshake. openraft applies its own, shorter timeout to a heartbeat.
+            let is_mutant = planted::is(Bug::RpcTimeoutFromHeartbeat);
+            let open_timeout = if is_mutant { option.soft_ttl() } else { self.connect_timeout };
+            let answers = timeout(open_timeout, self.client.stream_append(messages)).await;
             let answers = answers.map_err(unreachable)?.map_err(unreachable)?;
             let shown = start_of(&answers);
             self.starts.meet(self.node, shown, None).await.map_err(unreachable)?;
@@ -184,7 +200,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     async fn vote(&mut self, request: VoteRequest<TypeConfig>, option: RPCOption) -> Answer<VoteResponse<TypeConfig>> {
-        call(&option, self.client.vote(self.message(&request)?)).await
+        call(&option, self.control.vote(self.message(&request)?)).await
     }
 
     async fn pre_vote(
@@ -192,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
-        call(&option, self.client.pre_vote(self.message(&request)?)).await
+        call(&option, self.control.pre_vote(self.message(&request)?)).await
     }
 
     async fn full_snapshot(
@@ -236,7 +252,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Answer<TransferLeaderResponse<TypeConfig>> {
-        call(&option, self.client.transfer_leader(self.message(&request)?)).await
+        call(&option, self.control.transfer_leader(self.message(&request)?)).await
     }
 }
 

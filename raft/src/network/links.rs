@@ -57,7 +57,7 @@ pub(crate) struct Links {
     dialer: Arc<dyn Dialer>,
     directory: Arc<dyn PeerDirectory>,
     timings: LinkTimings,
-    /// The channels of our own calls; openraft has its own, so that a snapshot never delays these.
+    /// The channels for short calls, votes and heartbeats. Log entries and snapshots use separate channels, so they never delay these.
     control: Mutex<BTreeMap<u64, (String, Client)>>,
 }
 
@@ -74,12 +74,22 @@ impl Links {
 
     /// A new channel to `node`. `address` is what the Raft membership says; the directory may know better.
     pub(crate) fn connect(self: &Arc<Self>, node: u64, address: String) -> Client {
-        self.channel(node, address, self.timings.keep_alive)
+        self.channel(node, address, self.timings.connect, self.timings.keep_alive)
     }
 
     /// A new channel for a snapshot. On a slow link a ping waits behind all that was sent before it.
     pub(crate) fn connect_for_snapshot(self: &Arc<Self>, node: u64, address: String) -> Client {
-        self.channel(node, address, self.timings.snapshot_silence / 2)
+        self.channel(node, address, self.timings.connect, self.timings.snapshot_silence / 2)
+    }
+
+    /// A new channel that tolerates any latency up to `timeout`, whatever the election timeouts are.
+    pub(crate) fn connect_for_probe(self: &Arc<Self>, node: u64, address: String, timeout: Duration) -> Client {
+        self.channel(node, address, timeout, timeout)
+    }
+
+    /// The timeout for opening a connection, including the TLS handshake.
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        self.timings.connect
     }
 
     /// The longest that nothing of a snapshot moves.
@@ -87,7 +97,7 @@ impl Links {
         self.timings.snapshot_silence
     }
 
-    fn channel(self: &Arc<Self>, node: u64, address: String, keep_alive: Duration) -> Client {
+    fn channel(self: &Arc<Self>, node: u64, address: String, connect: Duration, keep_alive: Duration) -> Client {
         let links = self.clone();
         let dial = tower::service_fn(move |_: Uri| {
             let node = NodeId(node);
@@ -96,7 +106,7 @@ impl Links {
             async move { Ok::<_, io::Error>(TokioIo::new(connecting.await?)) }
         });
         let endpoint = Endpoint::from_static("http://server")
-            .connect_timeout(self.timings.connect)
+            .connect_timeout(connect)
             .http2_keep_alive_interval(keep_alive)
             .keep_alive_timeout(keep_alive)
             .keep_alive_while_idle(true)
@@ -108,7 +118,7 @@ impl Links {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// The channel of our own calls to `node`.
+    /// The shared channel for short calls to `node`.
     pub(crate) fn control(self: &Arc<Self>, node: u64, address: &str) -> Client {
         let mut control = self.control.lock().unwrap_or_else(PoisonError::into_inner);
         match control.get(&node) {

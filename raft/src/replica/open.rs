@@ -23,6 +23,7 @@ use super::{
 use crate::{
     digests::Digests,
     error_chain::chain_of,
+    heartbeat::send_heartbeats,
     high_water::rejoin,
     leader_clock::{ClockStatus, ClockTask, LeaderClock, Voters},
     log_store::{LogError, LogPorts, LogStore, OpenEngine, Owner},
@@ -201,6 +202,7 @@ impl Replica {
         let (reader, readings) = Reader::new();
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_leadership(raft.clone(), clock.status(), leadership, fatal.clone()));
+        tasks.spawn(send_heartbeats(raft.clone(), follow.clone(), tuning.heartbeat));
         let house = House {
             raft: raft.clone(),
             log: log.clone(),
@@ -262,6 +264,7 @@ impl Replica {
             sending,
             heard: Heard::default(),
             silent_after: SILENT_AFTER_MIN.max(tuning.election_max * 2),
+            tuning,
             agents: OnceLock::new(),
             tasks: Mutex::new(tasks),
         };

@@ -1,5 +1,7 @@
 //! Which servers of the datacenter do not answer this one, and whose clocks are wrong: any server can tell, whoever leads.
 
+mod latency;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
@@ -9,6 +11,7 @@ use std::{
 use carrack_authority::{id::NodeId, time::Timestamp};
 use tokio::{sync::watch, time::sleep};
 
+pub use self::latency::LatencyMonitor;
 use super::context::Context;
 
 /// How often the others are asked.
@@ -23,6 +26,8 @@ pub struct Silence {
     since: Mutex<BTreeMap<NodeId, Timestamp>>,
     /// By how many milliseconds the clocks of servers are ahead of those of a majority, where that is too much.
     wrong_clocks: Mutex<Vec<(NodeId, i64)>>,
+    /// The links to other servers that are too slow.
+    pub latency: LatencyMonitor,
 }
 
 impl Silence {
@@ -46,11 +51,19 @@ impl Silence {
 
 /// Asks the others until `stopped` turns true.
 pub async fn listen(context: Arc<Context>, mut stopped: watch::Receiver<bool>) {
+    tokio::select! {
+        biased;
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+        () = poll_voters(&context) => {}
+        () = context.silence.latency.run(&context.replica) => {}
+    }
+}
+
+async fn poll_voters(context: &Context) {
     let mut leadership = context.replica.subscribe();
     loop {
         let former = leadership.borrow().leader;
         tokio::select! {
-            _ = stopped.wait_for(|stopped| *stopped) => return,
             // Whoever was silent may have come back with the leader. Once consensus has ended, this fails at once each time.
             Ok(_) = leadership.wait_for(|now| now.leader.is_some() && now.leader != former) => {}
             () = sleep(ASK_EVERY) => {}
