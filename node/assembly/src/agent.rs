@@ -44,6 +44,7 @@ use carrack_roles::{
         join::{AgentJoinError, join},
         leaf_cache::LeafCache,
         link::Link,
+        log_limiter::LogLimiter,
         own::OwnCertificateTask,
         registration,
         report::report,
@@ -229,6 +230,8 @@ impl Agent {
             key_maker: ports.key_maker.clone(),
             entropy: ports.entropy.clone(),
             issuers: Mutex::default(),
+            metrics: metrics.clone(),
+            log_limiter: LogLimiter::default(),
         };
         let leaves = Arc::new(LeafCache::new(Arc::new(source), metrics.clone()));
         let edge = Arc::new(HostEdge {

@@ -15,8 +15,10 @@ use carrack_host::{
     local_sockets::{Caller, ListenLocally, LocalSockets},
     log,
     open_files::Share,
+    telemetry::metrics::Metrics,
 };
 use carrack_raft::ports::BoxedStream;
+use carrack_roles::agent::log_limiter::LogLimiter;
 use futures::Stream;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -36,12 +38,18 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Listener {
     listener: Box<dyn ListenLocally>,
     open: Arc<Open>,
+    metrics: Arc<Metrics>,
 }
 
 impl Listener {
-    pub(super) fn open(sockets: &dyn LocalSockets, path: &Path, share: Share) -> io::Result<Self> {
+    pub(super) fn open(
+        sockets: &dyn LocalSockets,
+        path: &Path,
+        share: Share,
+        metrics: Arc<Metrics>,
+    ) -> io::Result<Self> {
         let open = Arc::new(Open { by_user: Mutex::default(), share });
-        Ok(Self { listener: sockets.listen(path)?, open })
+        Ok(Self { listener: sockets.listen(path)?, open, metrics })
     }
 }
 
@@ -133,12 +141,15 @@ impl AsyncWrite for Called {
 
 /// Each connection that has a place, for as long as it is asked for them.
 pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<Called>> {
+    let log_limiter = LogLimiter::default();
     stream! {
         loop {
             let (stream, caller) = match listener.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    log::warn!(%error, "a connection to the agent's socket could not be accepted");
+                    if let Some(suppressed) = log_limiter.admit("accept") {
+                        log::warn!(%error, suppressed, "a connection to the agent's socket could not be accepted");
+                    }
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -147,10 +158,16 @@ pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<Ca
                 Some(place) => {
                     yield Ok(Called { stream, caller, authority: Authority::new(), _place: place });
                 }
-                None => log::warn!(
-                    user = caller.uid,
-                    "the agent's socket has as many connections as it takes, of all or of this user: it closes a new one"
-                ),
+                None => {
+                    listener.metrics.count_refused_socket_connection();
+                    if let Some(suppressed) = log_limiter.admit("limit") {
+                        log::warn!(
+                            user = caller.uid,
+                            suppressed,
+                            "the agent's socket refused a connection: the total or per-user connection limit is reached"
+                        );
+                    }
+                }
             }
         }
     }

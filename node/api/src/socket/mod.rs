@@ -57,8 +57,8 @@ impl Socket {
         share: Share,
     ) -> io::Result<Self> {
         let callers = Callers::new(proof, edge.link.clone(), edge.followed.clone());
-        let identities = Arc::new(Identities::new(edge, callers));
-        Ok(Self { listener: Listener::open(sockets, path, share)?, identities })
+        let listener = Listener::open(sockets, path, share, edge.metrics.clone())?;
+        Ok(Self { listener, identities: Arc::new(Identities::new(edge, callers)) })
     }
 
     /// Answers until it is told to stop.

@@ -22,21 +22,27 @@ use carrack_authority::{
 use carrack_host::{
     jitter::spread,
     keys::secret::{KeyMaker, SecretKey},
+    log,
+    telemetry::metrics::Metrics,
 };
 use carrack_proto::server::{SignRequest, SignResponse, certificates_client::CertificatesClient};
 use carrack_raft::{error_chain::chain_of, ports::Entropy};
-use futures::future::{BoxFuture, FutureExt};
-use tonic::{Code, Request, Status, metadata::MetadataValue};
+use futures::future::{BoxFuture, FutureExt, TryFutureExt};
+use tonic::{
+    Code, Request, Status,
+    metadata::{Ascii, MetadataValue},
+};
 
 use super::{
     directory::AgentIdentity,
     followed::Followed,
     leaf_source::{KeptLeaf, LeafSource, RootStanding},
     link::Link,
+    log_limiter::LogLimiter,
 };
 use crate::server::{
     desk::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
-    grpc_client::reason,
+    grpc_client::{reason, within},
 };
 
 /// The kind of the keys of leaves, whatever the CA's own: as Consul's agents, and every proxy takes it.
@@ -57,6 +63,8 @@ pub struct AgentSource {
     pub key_maker: Arc<dyn KeyMaker>,
     pub entropy: Arc<dyn Entropy>,
     pub issuers: Mutex<BTreeSet<Der>>,
+    pub metrics: Arc<Metrics>,
+    pub log_limiter: LogLimiter,
 }
 
 impl AgentSource {
@@ -77,12 +85,8 @@ impl AgentSource {
         let csr = csr.map_err(|error| unavailable(&error))?;
         // The slot parts the leaves of different tokens: none supersedes another's.
         let request = SignRequest { csr: csr.as_bytes().to_vec().into(), slot: token.to_string() };
-        let mut request = Request::new(request);
-        let value = MetadataValue::try_from(secret.to_string()).map_err(|error| unavailable(&error))?;
-        request.metadata_mut().insert("x-consul-token", value);
-        self.link.say_process(request.metadata_mut());
-        request.set_timeout(SIGNED_WITHIN);
-        let signed = self.ask(request).await?;
+        let secret = MetadataValue::try_from(secret.to_string()).map_err(|error| unavailable(&error))?;
+        let signed = self.ask(&request, &secret).await?;
         self.verified(signed, &id, key, signer.public_key().digest())
     }
 
@@ -91,15 +95,35 @@ impl AgentSource {
         self.followed.bundle().is_some_and(|bundle| bundle.told.deleted_namespaces.iter().any(is_own))
     }
 
-    async fn ask(&self, request: Request<SignRequest>) -> Result<SignResponse, IssueError> {
-        let channel = self.link.channel(REACHED_WITHIN).await.ok_or_else(|| {
+    async fn ask(&self, request: &SignRequest, secret: &MetadataValue<Ascii>) -> Result<SignResponse, IssueError> {
+        let connection = self.link.connection(REACHED_WITHIN).await.ok_or_else(|| {
             let trouble = self.followed.heard().trouble.unwrap_or_else(|| "they are silent".into());
             IssueError::Unavailable(format!("no server is reached that could sign a leaf: {trouble}"))
         })?;
-        let mut client = CertificatesClient::new(channel);
-        let signed = tokio::time::timeout(SIGNED_WITHIN, client.sign(request)).await;
-        let signed = signed.map_err(|_| IssueError::OutcomeUnknown)?;
-        signed.map(tonic::Response::into_inner).map_err(|status| of_status(&status))
+        let send = |channel| {
+            within(SIGNED_WITHIN, request.clone(), |mut request: Request<SignRequest>| {
+                request.metadata_mut().insert("x-consul-token", secret.clone());
+                self.link.say_process(request.metadata_mut());
+                async move { CertificatesClient::new(channel).sign(request).await }
+            })
+        };
+        self.link.request_certificate(connection, SIGNED_WITHIN, send).await.map_err(|status| of_status(&status))
+    }
+
+    /// Counts a failed issuance or renewal, and logs it at a limited rate.
+    fn report_failure(&self, service: &Name, error: &IssueError) {
+        let reason = match error {
+            IssueError::CallerMistake(_) => "invalid_request",
+            IssueError::PermissionDenied(_) => "permission_denied",
+            IssueError::RateLimited { .. } => "rate_limited",
+            IssueError::Halted | IssueError::HaltUnknown(_) => "halted",
+            IssueError::NoRoom(_) => NO_ROOM,
+            _ => "unavailable",
+        };
+        self.metrics.count_agent_issuance_failure(reason);
+        if let Some(suppressed) = self.log_limiter.admit(reason) {
+            log::warn!(%service, %error, suppressed, "certificate issuance failed");
+        }
     }
 
     /// The one copy of an issuer's certificate: thousands of leaves have the same.
@@ -163,7 +187,7 @@ impl AgentSource {
 
 impl LeafSource for AgentSource {
     fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<KeptLeaf, IssueError>> {
-        self.sign(token, service).boxed()
+        self.sign(token, service).inspect_err(|error| self.report_failure(service, error)).boxed()
     }
 
     fn entitled(&self, token: AccessorId, service: &Name) -> bool {
@@ -214,6 +238,7 @@ fn of_status(status: &Status) -> IssueError {
         Code::InvalidArgument => IssueError::CallerMistake(text),
         Code::PermissionDenied | Code::Unauthenticated => IssueError::PermissionDenied(text),
         Code::ResourceExhausted => IssueError::RateLimited { reason: text, retry_after: Duration::from_secs(1) },
+        Code::DeadlineExceeded => IssueError::OutcomeUnknown,
         Code::FailedPrecondition => IssueError::Halted,
         Code::Unavailable if code_of(status) == Some(HALT_UNKNOWN) => IssueError::HaltUnknown(text),
         Code::Unavailable if code_of(status) == Some(NO_ROOM) => IssueError::NoRoom(text),

@@ -220,7 +220,11 @@ impl Followed {
         if self.is_fresh.load(Ordering::Acquire) && !self.has_slept() {
             return None;
         }
-        let trouble = self.heard().trouble.unwrap_or_else(|| "none has been asked yet".into());
+        let Heard { trouble, removal, .. } = self.heard();
+        if let Some(removal) = removal {
+            return Some(format!("this agent was removed or replaced, and serves nothing; {removal}"));
+        }
+        let trouble = trouble.unwrap_or_else(|| "none has been asked yet".into());
         Some(format!(
             "this agent has just started, or has slept, and serves nothing before a server has sent it the bundle; the servers: {trouble}"
         ))
@@ -286,14 +290,14 @@ impl Followed {
     ) -> Result<Arc<IntentionsBySource>, UnknownError> {
         match self.know(&Topic::Destination(target.clone()), secret, deadline).await? {
             Known::Intentions(intentions) => Ok(intentions),
-            other => Err(UnknownError::Refused(format!("a server sent {other:?} for a destination"))),
+            _ => Err(UnknownError::Refused("a server sent an unexpected response for a destination".into())),
         }
     }
 
     pub async fn revoked(&self, deadline: Instant) -> Result<Arc<BTreeSet<Serial>>, UnknownError> {
         match self.know(&Topic::Revoked, None, deadline).await? {
             Known::Revoked(revoked) => Ok(revoked),
-            other => Err(UnknownError::Refused(format!("a server sent {other:?} for the revoked leaves"))),
+            _ => Err(UnknownError::Refused("a server sent an unexpected response for the revoked leaves".into())),
         }
     }
 
@@ -518,7 +522,12 @@ impl Followed {
     pub(super) fn hear(&self, server: &str, revision: Revision) {
         self.newest.fetch_max(revision.0, Ordering::AcqRel);
         let at = Some(Instant::now());
-        self.heard.send_replace(Heard { at, server: Some(server.to_owned()), trouble: None });
+        self.heard.send_replace(Heard { at, server: Some(server.to_owned()), ..Heard::default() });
+    }
+
+    /// Notes that a server no longer accepts this agent's key.
+    pub(super) fn note_removal(&self, message: String) {
+        self.heard.send_modify(|heard| heard.removal = Some(message));
     }
 
     /// Notes that no server is connected.

@@ -28,7 +28,10 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::leaf_source::{KeptLeaf, LeafSource, RootStanding};
+use super::{
+    leaf_source::{KeptLeaf, LeafSource, RootStanding},
+    log_limiter::LogLimiter,
+};
 use crate::server::desk::IssueError;
 
 /// The most leaves that one server keeps: about 4 KiB each, so 40 MiB.
@@ -113,6 +116,7 @@ pub struct LeafCache {
     source: Arc<dyn LeafSource>,
     kept: Mutex<Kept>,
     woken: Notify,
+    log_limiter: LogLimiter,
     metrics: Arc<Metrics>,
 }
 
@@ -128,7 +132,7 @@ pub fn renewal_of(not_before: Timestamp, not_after: Timestamp, now: Timestamp, s
 impl LeafCache {
     /// An empty cache.
     pub fn new(source: Arc<dyn LeafSource>, metrics: Arc<Metrics>) -> Self {
-        Self { source, kept: Mutex::default(), woken: Notify::new(), metrics }
+        Self { source, kept: Mutex::default(), woken: Notify::new(), log_limiter: LogLimiter::default(), metrics }
     }
 
     /// The leaf of a token for a service. The caller has checked, on the state of this moment, that the token may be it.
@@ -266,7 +270,9 @@ impl LeafCache {
             Err(IssueError::PermissionDenied(_)) => self.evict(key, EvictionReason::NotEntitled),
             Err(error) => {
                 self.metrics.count_renewal(RenewalOutcome::Failed);
-                log::warn!(service = %key.service, token = %key.token, "a leaf could not be renewed: {error}");
+                if let Some(suppressed) = self.log_limiter.admit("renewal") {
+                    log::warn!(service = %key.service, token = %key.token, suppressed, "a leaf could not be renewed: {error}");
+                }
                 slot.postpone(now, self.source.spread());
             }
         }

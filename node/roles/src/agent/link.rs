@@ -1,9 +1,10 @@
 //! An agent's one connection to a server: it follows the bundle and the tokens on one stream, has leaves signed beside it, and goes to
-//! another server when this one is silent, stops, or has lost its leader.
+//! another server when this one is silent, stops, has lost its leader, or cannot sign.
+
+mod failover;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    convert::Infallible,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -53,9 +54,11 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
+use self::failover::SearchBackoff;
 use super::{
     directory::Contacts,
     followed::{Ask, Followed, Topic},
+    log_limiter::LogLimiter,
 };
 use crate::server::grpc_client::{connect, reason, within};
 
@@ -85,6 +88,13 @@ const LEFT_WITHIN: Duration = Duration::from_secs(5);
 /// How long a server may take to certify the agent.
 const RENEWED_WITHIN: Duration = Duration::from_secs(20);
 
+/// An open connection to a server.
+#[derive(Clone)]
+pub(super) struct Connection {
+    server: String,
+    channel: Channel,
+}
+
 /// Where the servers are, the way to the one in use.
 pub struct Link {
     network: Arc<dyn Network>,
@@ -100,7 +110,9 @@ pub struct Link {
     process: MetadataValue<Ascii>,
     /// Servers that an operator has named.
     configured: Vec<String>,
-    current: watch::Sender<Option<Channel>>,
+    current: watch::Sender<Option<Connection>>,
+    search_backoff: tokio::sync::Mutex<SearchBackoff>,
+    log_limiter: LogLimiter,
     /// Counts the agent's sleeps: the stream of before is left.
     slept: watch::Sender<u64>,
 }
@@ -120,7 +132,22 @@ impl Link {
         let mut number = [0; 8];
         entropy.fill(&mut number);
         let process = format!("{:x}", u64::from_le_bytes(number)).parse().expect("hexadecimal digits are ASCII");
-        Self { network, entropy, clock, shown, followed, metrics, contacts, node, process, configured, current, slept }
+        Self {
+            network,
+            entropy,
+            clock,
+            shown,
+            followed,
+            metrics,
+            contacts,
+            node,
+            process,
+            configured,
+            current,
+            search_backoff: tokio::sync::Mutex::default(),
+            log_limiter: LogLimiter::default(),
+            slept,
+        }
     }
 
     /// Says this name of its host, and asks these servers too.
@@ -140,6 +167,11 @@ impl Link {
 
     /// The way to the server in use; waits a little while none is.
     pub async fn channel(&self, within: Duration) -> Option<Channel> {
+        self.connection(within).await.map(|connection| connection.channel)
+    }
+
+    /// The connection to the current server. Waits up to `within` for one.
+    pub(super) async fn connection(&self, within: Duration) -> Option<Connection> {
         let mut current = self.current.subscribe();
         let found = timeout(within, current.wait_for(Option::is_some)).await;
         found.ok()?.ok()?.clone()
@@ -153,11 +185,13 @@ impl Link {
 
     /// The agent's next certificate.
     pub(super) async fn renew(&self, csr: &Der) -> Result<OwnCertificate, Status> {
-        let channel = self.channel(RENEWED_WITHIN).await;
-        let channel = channel.ok_or_else(|| Status::unavailable("no server is reached"))?;
-        let mut client = AgentsClient::new(channel);
-        let request = RenewRequest { csr: csr.as_bytes().to_vec().into() };
-        within(RENEWED_WITHIN, request, |request| async move { client.renew(request).await }).await
+        let connection = self.connection(RENEWED_WITHIN).await;
+        let connection = connection.ok_or_else(|| Status::unavailable("no server is reached"))?;
+        let send = |channel| {
+            let request = RenewRequest { csr: csr.as_bytes().to_vec().into() };
+            within(RENEWED_WITHIN, request, |request| async move { AgentsClient::new(channel).renew(request).await })
+        };
+        self.request_certificate(connection, RENEWED_WITHIN, send).await
     }
 
     /// Lets the servers forget this agent.
@@ -175,15 +209,16 @@ impl Link {
             let (mut troubles, mut behind) = (Vec::new(), Vec::new());
             let (mut is_any_there, mut has_any_expired) = (false, false);
             let servers = self.in_random_order();
-            for server in &servers {
+            for first in &servers {
                 let began = Instant::now();
-                let ended = self.follow(server).await;
+                let (server, ended) = self.follow(first).await;
                 let is_expired = matches!(ended, Ended::Expired(_));
                 has_any_expired |= is_expired;
                 is_any_there |= !is_expired && !matches!(ended, Ended::Unreached(_));
                 let ended = match ended {
                     Ended::Behind(is_at) => {
-                        behind.push(is_at);
+                        // Each server must count once, or the agent could accept an old state while another server has the current one.
+                        behind.extend((server == *first).then_some(is_at));
                         let level = self.followed.newest();
                         Status::unavailable(format!(
                             "it is at revision {is_at}, and another server was at {level} before"
@@ -194,10 +229,15 @@ impl Link {
                 self.current.send_replace(None);
                 let reason = reason(&ended);
                 log::info!(%server, %reason, "the server is followed no more");
+                if ended.code() == Code::PermissionDenied {
+                    self.followed.note_removal(format!("server {server} reports: {reason}"));
+                }
                 if ended.code() == Code::PermissionDenied || ended.code() == Code::Unauthenticated {
                     // It is no agent any more: what it knew was told to one.
                     self.followed.doubt();
-                    log::error!(%server, %reason, "this agent serves nothing");
+                    if let Some(suppressed) = self.log_limiter.admit("serves_nothing") {
+                        log::error!(%server, %reason, suppressed, "this agent serves nothing");
+                    }
                 }
                 troubles.push(match is_expired {
                     true => format!("{server}: its certificate has ended by this host's clock"),
@@ -227,12 +267,26 @@ impl Link {
         }
     }
 
-    /// A stream of one server, until it ends; why it did.
-    async fn follow(&self, server: &str) -> Ended {
-        let channel = match self.dial(server).await {
-            Ok(channel) => channel,
-            Err(ended) => return ended,
+    /// Follows a server, and each server that the agent fails over to. Returns the last one, and why its stream ended.
+    async fn follow(&self, server: &str) -> (String, Ended) {
+        let mut connection = match self.dial(server).await {
+            Ok(channel) => Connection { server: server.to_owned(), channel },
+            Err(ended) => return (server.to_owned(), ended),
         };
+        loop {
+            match self.follow_stream(&connection).await {
+                Ok(next) => {
+                    self.followed.lose(format!("{} cannot sign; failing over to {}", connection.server, next.server));
+                    connection = next;
+                }
+                Err(ended) => return (connection.server, ended),
+            }
+        }
+    }
+
+    /// Follows one stream. Returns the next connection after a failover.
+    async fn follow_stream(&self, connection: &Connection) -> Result<Connection, Ended> {
+        let Connection { server, channel } = connection;
         let (asks, asked) = mpsc::channel(ASKS_MAX);
         let mut client = AgentsClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let mut stream = Request::new(ReceiverStream::new(asked));
@@ -242,19 +296,23 @@ impl Link {
             stream.metadata_mut().insert(NODE_KEY, node);
         }
         let opened = timeout(OPEN_WITHIN, client.follow(stream)).await;
-        let told = match opened {
-            Ok(Ok(opened)) => {
+        let told = match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("it opened no stream in time"))) {
+            Ok(opened) => {
                 let date = opened.metadata().get(http_date::HEADER).and_then(|date| date.to_str().ok());
                 date.and_then(http_date::read).into_iter().for_each(|time| self.followed.hear_time(time));
                 opened.into_inner()
             }
-            Ok(Err(status)) => return Ended::By(status),
-            Err(_) => return Ended::By(Status::deadline_exceeded("it opened no stream in time")),
+            Err(status) => {
+                let is_rejected = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
+                let code = if is_rejected { "rejected" } else { "unavailable" };
+                self.report_connection_failure(server, code, &reason(&status));
+                return Err(Ended::By(status));
+            }
         };
         self.metrics.count_stream_opened();
         let mut session = Session {
             server,
-            channel,
+            channel: channel.clone(),
             link: self,
             asks,
             numbers: BTreeMap::new(),
@@ -262,10 +320,7 @@ impl Link {
             next: BUNDLE,
             outgoing: VecDeque::new(),
         };
-        match session.run(told).await {
-            Ok(never) => match never {},
-            Err(ended) => ended,
-        }
+        session.run(told).await
     }
 
     async fn dial(&self, server: &str) -> Result<Channel, Ended> {
@@ -288,7 +343,10 @@ impl Link {
         };
         connect(settings, dial).await.map_err(|error| {
             let status = Status::unavailable(chain_of(&error));
-            if has_expired.load(Ordering::Acquire) { Ended::Expired(status) } else { Ended::Unreached(status) }
+            let is_expired = has_expired.load(Ordering::Acquire);
+            let code = if is_expired { "certificate_expired" } else { "unreachable" };
+            self.report_connection_failure(server, code, status.message());
+            if is_expired { Ended::Expired(status) } else { Ended::Unreached(status) }
         })
     }
 
@@ -345,9 +403,11 @@ impl From<Status> for Ended {
 }
 
 impl Session<'_> {
-    async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Infallible, Ended> {
+    async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Connection, Ended> {
         let followed = &self.link.followed;
-        let mut slept = self.link.slept.subscribe();
+        let (mut slept, mut current) = (self.link.slept.subscribe(), self.link.current.subscribe());
+        // A failover may have happened while the stream was being opened.
+        current.mark_changed();
         wait_until_level(&mut told, followed.newest(), self.server).await?;
         let bundle = Subscribe { number: BUNDLE, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
         self.outgoing.push_back(follow_request::Ask::Subscribe(bundle));
@@ -369,6 +429,11 @@ impl Session<'_> {
                 biased;
                 // Its sender is this link's own.
                 _ = slept.changed() => return Err(Status::aborted("the agent has slept, and asks anew").into()),
+                Ok(()) = current.changed() => {
+                    if let Some(next) = current.borrow().clone().filter(|next| next.server != self.server) {
+                        return Ok(next);
+                    }
+                }
                 response = next_of(&mut told, heard_at + SILENT_MAX) => {
                     heard_at = Instant::now();
                     self.take(response?)?;
@@ -434,7 +499,8 @@ impl Session<'_> {
                     *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
                     self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
                     // Only now: leaves are asked of a server that has told what they are under.
-                    self.link.current.send_replace(Some(self.channel.clone()));
+                    let own = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
+                    self.link.current.send_modify(|current| *current = current.take().or(Some(own)));
                 }
             }
             // Of something that was left meanwhile.
@@ -502,39 +568,4 @@ async fn next_of(
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use futures::stream;
-    use tokio::time::sleep;
-
-    use super::*;
-
-    /// A server that says every three seconds how far it is.
-    fn telling(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Status>> + Unpin {
-        let all = revisions.iter().copied().enumerate();
-        Box::pin(stream::iter(all).then(|(place, revision)| async move {
-            if place > 0 {
-                sleep(Duration::from_secs(3)).await;
-            }
-            Ok(FollowResponse { number: 0, revision, told: Some(Told::Alive(Nothing {})) })
-        }))
-    }
-
-    async fn wait(revisions: &[u64]) -> Result<(), Ended> {
-        wait_until_level(&mut telling(revisions), Revision(10), "a:8503").await
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_server_is_followed_when_it_is_as_far_as_what_others_have_told() {
-        let began = Instant::now();
-        assert!(wait(&[10]).await.is_ok() && wait(&[12]).await.is_ok());
-        assert!(began.elapsed() < Duration::from_millis(1), "at once");
-        assert!(wait(&[4, 9, 11]).await.is_ok(), "it has caught up");
-        assert!(matches!(wait(&[4, 5, 6, 7, 8, 9, 10]).await, Err(Ended::Behind(Revision(7)))), "it takes too long");
-        assert!(
-            matches!(wait(&[4]).await, Err(Ended::By(status)) if status.code() == Code::Unavailable),
-            "it has ended"
-        );
-    }
-}
+mod tests;

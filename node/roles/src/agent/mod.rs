@@ -9,6 +9,7 @@ pub mod join;
 pub mod leaf_cache;
 pub mod leaf_source;
 pub mod link;
+pub mod log_limiter;
 pub mod own;
 pub mod registration;
 pub mod report;

@@ -10,7 +10,10 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
+use prometheus_client::{
+    encoding::EncodeLabelSet,
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
+};
 
 use super::{register::Register, signed};
 use crate::telemetry::labels::{
@@ -61,12 +64,22 @@ impl HostMetrics {
 /// The most pairs of client and service that have a line of their own in the metrics.
 const FLOWS_MAX: usize = 1000;
 
+/// The label of an agent's failure counters. The values are constants of the caller.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct FailureLabels {
+    reason: &'static str,
+}
+
 /// What an agent alone shows.
 #[derive(Default)]
 pub(super) struct AgentMetrics {
     server: Gauge,
     heard: Gauge,
     streams_opened: Counter,
+    failovers: Counter,
+    issuance_failures: Family<FailureLabels, Counter>,
+    server_connection_failures: Family<FailureLabels, Counter>,
+    socket_connections_refused: Counter,
     followed: Family<OfTopicKind, Gauge>,
     flows: Family<OfFlow, Counter>,
     /// Those that have a line of their own.
@@ -80,6 +93,17 @@ impl AgentMetrics {
         let help = "When a server was heard last, in seconds since 1970; 0: never";
         registry.register("agent_server_heard_timestamp_seconds", help, self.heard.clone());
         registry.register("agent_streams_opened", "Streams that a server has opened", self.streams_opened.clone());
+        let help = "Failovers from a server that could not sign to one that could";
+        registry.register("agent_failovers", help, self.failovers.clone());
+        let help = "Certificates for workloads that the agent failed to obtain or renew, by reason";
+        registry.register("agent_issuance_failures", help, self.issuance_failures.clone());
+        let help = "Connections to a server that failed or were refused, by reason";
+        registry.register("agent_server_connection_failures", help, self.server_connection_failures.clone());
+        // An alert on the rate of a counter misses the first increment unless the series already exists.
+        drop(self.issuance_failures.get_or_create(&FailureLabels { reason: "unavailable" }));
+        drop(self.server_connection_failures.get_or_create(&FailureLabels { reason: "unreachable" }));
+        let help = "Connections that the agent's socket refused because of a connection limit";
+        registry.register("agent_socket_connections_refused", help, self.socket_connections_refused.clone());
         registry.register("agent_topics_followed", "What is followed beside the bundle", self.followed.clone());
         let help = "Connections and requests by client and service, as this agent has decided on them";
         registry.register("agent_flows", help, self.flows.clone());
@@ -159,6 +183,26 @@ impl super::Metrics {
     /// Counts a stream that a server has opened for this agent.
     pub fn count_stream_opened(&self) {
         self.agent.streams_opened.inc();
+    }
+
+    /// Counts a failover from a server that could not sign.
+    pub fn count_failover(&self) {
+        self.agent.failovers.inc();
+    }
+
+    /// Counts a certificate that this agent failed to obtain.
+    pub fn count_agent_issuance_failure(&self, reason: &'static str) {
+        self.agent.issuance_failures.get_or_create(&FailureLabels { reason }).inc();
+    }
+
+    /// Counts a failed or refused connection from this agent to a server.
+    pub fn count_server_connection_failure(&self, reason: &'static str) {
+        self.agent.server_connection_failures.get_or_create(&FailureLabels { reason }).inc();
+    }
+
+    /// Counts a connection that this agent's socket refused.
+    pub fn count_refused_socket_connection(&self) {
+        self.agent.socket_connections_refused.inc();
     }
 
     /// Shows how this agent hears its servers.

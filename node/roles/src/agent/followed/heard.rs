@@ -11,6 +11,8 @@ pub struct Heard {
     pub server: Option<String>,
     /// Why no server is connected; while one is, the problem with the files that the agent keeps.
     pub trouble: Option<String>,
+    /// The message of a server that no longer accepts this agent's key. Contact with any server clears it.
+    pub removal: Option<String>,
 }
 
 impl Heard {
