@@ -156,6 +156,14 @@ pub enum WanError {
         /// Each server and what happened.
         reason: String,
     },
+    /// A server of it is reachable, but one side does not accept the other's certificate.
+    #[error("the TLS handshake with datacenter `{datacenter}` failed: {reason}")]
+    Tls {
+        /// The other datacenter.
+        datacenter: Name,
+        /// Each address with its error.
+        reason: String,
+    },
     /// It refuses.
     #[error("datacenter `{datacenter}` refuses: {reason}")]
     Refused {

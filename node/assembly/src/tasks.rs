@@ -30,6 +30,7 @@ use carrack_roles::{
         begin::{BeginTask, Beginning},
         connected::tell_others,
         context::Context,
+        federation_token::FederationTokenText,
         join_primary::JoinPrimaryTask,
         jwt_key_task::JwtKeyTask,
         leaderless::LeaderlessTask,
@@ -38,6 +39,7 @@ use carrack_roles::{
         own_leaf::OwnLeafTask,
         own_record::OwnRecordTask,
         refresh_hint::RefreshHintTask,
+        reports::{self, settings::shared_values},
         secondary::follow_primary,
         silence,
         space::SpaceTask,
@@ -70,6 +72,8 @@ impl Parts {
         primary: Option<Datacenter>,
         tasks: &mut Tasks,
     ) -> Result<(), StartError> {
+        context.reports().set_own_settings(shared_values(&self.config));
+        let primary = primary.map(|primary| self.with_external_addresses(primary)).transpose()?;
         let mut all = self.reconcilers(opened, context, self.beginning(primary));
         all.extend(self.join_primary_task(&opened.clock.tls())?);
         let of_linkerd = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
@@ -167,6 +171,15 @@ impl Parts {
         Ok(token.map(|_| Arc::new(JoinPrimaryTask { keys, network, clock }) as Arc<dyn Task>))
     }
 
+    /// Adds the external WAN addresses from the federation token to the record of the primary.
+    fn with_external_addresses(&self, mut primary: Datacenter) -> Result<Datacenter, StartError> {
+        if let Some(text) = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))? {
+            let token = text.parse::<FederationTokenText>().map_err(|error| StartError::Own(error.into()))?;
+            token.add_wan_addresses(&mut primary);
+        }
+        Ok(primary)
+    }
+
     fn beginning(&self, primary: Option<Datacenter>) -> Option<Beginning> {
         let recovery = match self.config.recovery.as_ref()? {
             Recovery::Recipient(recipient) => Some(recipient.clone()),
@@ -187,6 +200,7 @@ pub(super) fn start_streams(
     tasks: &mut Tasks,
 ) {
     let (tasks, replica, stopped) = (&mut tasks.all_but_raft, &context.replica, &context.stopped);
+    tasks.spawn(reports::exchange::run(context.clone(), channels.clone()));
     let to_primary = Arc::new(ToPrimary(channels));
     tasks.spawn(follow_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
     let own = (context.identity.node, context.default_policy);

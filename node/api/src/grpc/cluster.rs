@@ -13,9 +13,15 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
 use carrack_host::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
-use carrack_proto::server::{FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, cluster_server};
+use carrack_proto::server::{
+    FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest, ReportResponse, cluster_server,
+};
 use carrack_raft::ProposeError;
-use carrack_roles::server::{context::Context, task::PROPOSE_WITHIN};
+use carrack_roles::server::{
+    context::Context,
+    reports::{has_recorded_key, server_report},
+    task::PROPOSE_WITHIN,
+};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -54,7 +60,7 @@ impl Cluster {
         })?;
         match proposed.outcome.accepted() {
             Ok(Outcome::Admitted { node }) => Ok(node),
-            Ok(other) => Err(Status::internal(format!("the log answered {other:?} to a join"))),
+            Ok(other) => Err(Status::internal(format!("unexpected result of a join: {}", carrack_authority::error_text::variant_words(&other)))),
             Err(rejection) => Err(rejected(&rejection)),
         }
     }
@@ -82,6 +88,7 @@ impl cluster_server::Cluster for Cluster {
         Cluster:
         find(FindRequest) -> FindResponse;
         join(JoinRequest) -> JoinResponse;
+        report(ReportRequest) -> ReportResponse;
     }
 }
 
@@ -90,6 +97,16 @@ impl Cluster {
         let shown = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
         let applied = self.context.replica.state();
         self.context.search.answer(&applied.state, shown, request.into_inner()).map(Response::new)
+    }
+
+    async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
+        let key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
+        let applied = self.context.replica.state();
+        let member = applied.state.member(NodeId(request.get_ref().node_id));
+        if !member.zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
+            return Err(Status::permission_denied("only the servers of this datacenter may read its reports"));
+        }
+        Ok(Response::new(server_report(&self.context)))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {

@@ -199,6 +199,7 @@ pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
     if let (Some(rotation), Some(trouble)) = (&mut status.rotation, call.edge.context.troubles.of(ROTATE)) {
         rotation.waits.push(trouble);
     }
+    status.schedule_held = status.schedule_held.or_else(|| call.edge.context.providers.schedule_obstacle(view.state()));
     status.leader = cluster::leader_elsewhere(&call, view.state());
     status.halt_unknown = halt_unknown(view.state(), call.now(), call.edge.context.halt_staleness_max);
     Ok(call.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness).into_response())

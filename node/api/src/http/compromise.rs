@@ -4,6 +4,7 @@ use axum::response::Response;
 use carrack_authority::{
     Command, Rejection, State,
     compromise::CompromisedServer,
+    federation::Datacenter,
     given::Given,
     id::{KeyId, NodeId},
     levels::COMPROMISE,
@@ -11,6 +12,7 @@ use carrack_authority::{
     root::Ca,
     rotation::{RETIRED_MAX, RotationCause, RotationEnd},
     spiffe::Name,
+    x509::CertificateFacts,
 };
 use carrack_host::log;
 use carrack_raft::error_chain::chain_of;
@@ -46,13 +48,18 @@ pub(super) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let state = view.state();
     state.only_in_primary("the revocation of a server's issuers")?;
-    // The primary knows other datacenters' servers by their ids alone, and one of its own may have the same name.
-    let is_own =
-        datacenter.as_deref().is_none_or(|it| state.cluster().is_some_and(|own| own.datacenter.as_str() == it));
-    let named = || name.as_deref().filter(|_| is_own).and_then(|name| id_of(state, name));
-    let node = node.map(NodeId).or_else(named).ok_or_else(|| match &name {
-        Some(_) if !is_own => HttpError::NotFound("a server of another datacenter is found by its NodeID alone".into()),
-        Some(name) => HttpError::NotFound(format!("there was no server `{}` in this datacenter", Given::new(name))),
+    let other = datacenter.as_deref().filter(|it| state.cluster().is_none_or(|own| own.datacenter.as_str() != *it));
+    let named = match (other, name.as_deref()) {
+        (Some(other), Some(name)) => remote_id_of(&call, state, find_datacenter(state, other)?, name),
+        (None, Some(name)) => id_of(state, name),
+        (_, None) => None,
+    };
+    let node = node.map(NodeId).or(named).ok_or_else(|| match &name {
+        Some(name) => HttpError::NotFound(format!(
+            "no server `{}` is known in {}: `carrack members list` there shows the names and ids",
+            Given::new(name),
+            other.map_or_else(|| "this datacenter".into(), |other| format!("datacenter {}", Given::new(other)))
+        )),
         None => HttpError::BadRequest(
             "NodeID is missing: `carrack members list` in the server's datacenter shows it".into(),
         ),
@@ -65,7 +72,7 @@ pub(super) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
         call.propose(Command::ReportCompromise { datacenter, node, reason }).await?;
     }
     let issuers: Vec<KeyId> = server.issuers(state).into_iter().filter(is_left).collect();
-    log::warn!(?datacenter, %node, issuers = issuers.len(), accessor = ?view.caller.accessor(), "an operator revokes a server");
+    log::warn!(datacenter = datacenter.as_deref(), %node, issuers = issuers.len(), accessor = view.caller.accessor().map(log::display), "an operator revokes a server");
     for issuer in &issuers {
         let (issuer, reason, is_forced) = (*issuer, reason.clone(), true);
         match call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await {
@@ -100,6 +107,27 @@ fn id_of(state: &State, name: &str) -> Option<NodeId> {
     let member = state.members().find(|member| member.name.as_str() == name).map(|member| member.node);
     let removed = state.removed_members().filter(|removed| removed.name.as_str() == name).map(|removed| removed.node);
     member.or_else(|| removed.max())
+}
+
+/// The server of another datacenter with that name. Without a current report, the name comes from the issuers signed for the server.
+fn remote_id_of(call: &Call, state: &State, datacenter: &Datacenter, name: &str) -> Option<NodeId> {
+    let report = call.edge.context.reports().current(datacenter, call.now());
+    let member = report.into_iter().flat_map(|report| report.servers).find(|server| server.node_name == name);
+    member.map(|server| NodeId(server.node_id)).or_else(|| {
+        // The common name is `carrack issuer DATACENTER/SERVER KEY`, and ids only grow.
+        let part = format!(" {}/{name} ", datacenter.name);
+        let has_name =
+            |facts: CertificateFacts| facts.subject.as_bytes().windows(part.len()).any(|it| it == part.as_bytes());
+        let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == datacenter.name);
+        let named = issuers.filter(|issuer| CertificateFacts::read(issuer.certificate.as_bytes()).is_ok_and(has_name));
+        named.map(|issuer| issuer.node).max()
+    })
+}
+
+fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, HttpError> {
+    state.datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
+        HttpError::NotFound(format!("no datacenter `{}` is known: see `carrack federation list`", Given::new(name)))
+    })
 }
 
 /// The rotation away from the root that the server may have had; one that was begun for that already is it.
@@ -178,13 +206,7 @@ impl Server {
             let is_known = state.member(node).is_some() || state.removed_member(node).is_some();
             return if is_known { Ok(Self::Own(node)) } else { Err(unknown()) };
         };
-        let other = state.datacenters().find(|other| other.name.as_str() == datacenter);
-        let name = other.map(|other| other.name.clone()).ok_or_else(|| {
-            HttpError::NotFound(format!(
-                "no datacenter `{}` is known: see `carrack federation list`",
-                Given::new(datacenter)
-            ))
-        })?;
+        let name = find_datacenter(state, datacenter)?.name.clone();
         let is_known = state.has_told_of(&name, node) || state.servers_of(&name).is_some_and(|it| it.is_removed(node));
         if is_known { Ok(Self::Other(name, node)) } else { Err(unknown()) }
     }

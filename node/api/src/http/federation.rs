@@ -1,5 +1,6 @@
 //! The other datacenters: listed, removed, and the tokens with which new ones join; in a secondary, how it stands with the primary.
 
+pub(super) mod confirmation;
 mod forgotten;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -17,7 +18,7 @@ use carrack_authority::{
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_host::config::{UNLIMITED, duration};
 use carrack_roles::server::federation_token::{
-    CreateFederationTokenError, FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token,
+    CreateFederationTokenError, ExternalAddresses, FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token_via,
 };
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -34,6 +35,8 @@ const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;
 
 /// What a stream says that found no server of the primary.
 const UNREACHABLE: &str = "cannot be reached";
+/// What a stream reports after a failed TLS handshake with the primary.
+const TLS_FAILED: &str = "the TLS handshake with datacenter";
 
 /// For how long the primary may be unheard before a server that does not lead calls it a problem: the log is told every half minute.
 const SILENT_MAX: Duration = Duration::from_secs(90);
@@ -58,6 +61,9 @@ struct DatacenterEntry {
     primary: bool,
     wan_addresses: Vec<String>,
     known_since: String,
+    /// `None` between two secondaries, which exchange no reports.
+    last_contact: Option<String>,
+    last_contact_seconds_ago: Option<u64>,
     /// In the primary: the unexpired issuers that were signed for it.
     issuers: Option<usize>,
     /// In the primary: when the last of them ends.
@@ -151,14 +157,26 @@ pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
         trust_domain: call.edge.context.identity.trust_domain.to_string(),
         cluster_id: own.cluster.to_string(),
         wan_addresses: own.wan_addresses,
-        datacenters: view.state().datacenters().map(|other| datacenter(view.state(), other)).collect(),
+        datacenters: view.state().datacenters().map(|other| datacenter(&call, view.state(), other)).collect(),
         secondary: secondary(&call, view.state()),
     };
     let index = view.state().modified(&WatchKey::Datacenters).0.max(1);
     Ok(call.json(&entry)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
-fn datacenter(state: &State, other: &Datacenter) -> DatacenterEntry {
+/// When this datacenter last received a message from `other`.
+fn last_contact(call: &Call, state: &State, other: &Datacenter) -> Option<Timestamp> {
+    let recorded = if other.is_primary {
+        Table::ALL.iter().map(|table| state.progress(*table).heard_at).max().filter(|at| *at != Timestamp::EPOCH)
+    } else {
+        state.primary().is_none().then(|| heard_at(state, other))
+    };
+    let report = call.edge.context.reports().latest(other, call.now());
+    recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
+}
+
+fn datacenter(call: &Call, state: &State, other: &Datacenter) -> DatacenterEntry {
+    let last_contact = last_contact(call, state, other);
     let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == other.name);
     let ends: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
     let is_primary_here = state.primary().is_none();
@@ -171,6 +189,8 @@ fn datacenter(state: &State, other: &Datacenter) -> DatacenterEntry {
         primary: other.is_primary,
         wan_addresses: other.wan_addresses.clone(),
         known_since: other.joined_at.to_string(),
+        last_contact: last_contact.map(|at| at.to_string()),
+        last_contact_seconds_ago: last_contact.map(|at| call.now().since(at).as_secs()),
         issuers: is_primary_here.then_some(ends.len()),
         issuers_until: ends.into_iter().max().map(|end| end.to_string()),
         feature_level: is_primary_here.then_some(reads.0),
@@ -243,8 +263,16 @@ pub(super) fn problems(call: &Call, state: &State) -> Vec<String> {
     let Some(entry) = secondary(call, state) else {
         return forgotten::refusing(state).chain(unheard(state, call.now())).collect();
     };
+    // The other problems follow from this one, and their advice would be wrong.
+    if let Some(removal) = call.edge.context.reports().removal() {
+        return vec![removal];
+    }
     let heard_at = Table::ALL.iter().map(|table| state.progress(*table).heard_at).min().unwrap_or_default();
-    let silence = silence_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
+    let mut silence = silence_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
+    if entry.streams.iter().any(|stream| stream.trouble.as_ref().is_some_and(|trouble| trouble.contains(TLS_FAILED))) {
+        // The primary is where it was, and the streams' problem names the cause.
+        silence = None;
+    }
     let mut problems: Vec<String> = streams_problem(&entry.streams, silence.is_none()).into_iter().collect();
     if entry.refused_roots.is_some() {
         problems.extend(entry.refused_roots);
@@ -347,13 +375,15 @@ pub(super) async fn make_token(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the federation token", &call.body)?;
     let name = fields.some_text("Datacenter")?;
     let ttl: Duration = fields.span("TTL")?.unwrap_or(FEDERATION_TOKEN_TTL_DEFAULT);
+    let external =
+        ExternalAddresses { grpc: fields.texts("ExternalAddresses")?, wan: fields.texts("ExternalWanAddresses")? };
     fields.finish()?;
     let name = name.ok_or_else(|| {
         HttpError::BadRequest("Datacenter is missing: a federation token is for one datacenter".into())
     })?;
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     call.committed_view().await?;
-    let made = create_federation_token(&call.edge.context, name, ttl).await;
+    let made = create_federation_token_via(&call.edge.context, name, ttl, &external).await;
     let (token, expires_at) = made.map_err(of_federation_token)?;
     let text = token.expose_text();
     let datacenter = token.datacenter.to_string();
@@ -368,7 +398,9 @@ pub(super) async fn make_token(call: Call) -> Result<Response, HttpError> {
 
 fn of_federation_token(error: CreateFederationTokenError) -> HttpError {
     match error {
-        CreateFederationTokenError::BadTtl(_) => HttpError::BadRequest(error.to_string()),
+        CreateFederationTokenError::BadTtl(_) | CreateFederationTokenError::BadAddress(_) => {
+            HttpError::BadRequest(error.to_string())
+        }
         CreateFederationTokenError::NotBegun | CreateFederationTokenError::NoWan => {
             HttpError::Unavailable(error.to_string())
         }
@@ -446,6 +478,9 @@ mod tests {
             ),
             "{told}"
         );
+        let tls = WanError::Tls { datacenter: Name::parse("datacenter", "dc1").unwrap(), reason: "expired".into() };
+        let told = problem([Some(&tls.to_string()); 7]).unwrap();
+        assert!(told.contains(TLS_FAILED) && !told.contains("--server-address"), "{told}");
         let two = "tables of the primary are not followed: `ca`, `policies`: cut; `tokens`: refused";
         assert_eq!(problem([Some("cut"), None, Some("cut"), Some("refused"), None, None, None]).as_deref(), Some(two));
     }

@@ -3,11 +3,16 @@
 
 use axum::{body::Body, http::StatusCode, response::Response};
 use carrack_authority::{State, root::Ca, time::Timestamp};
-use carrack_host::telemetry::{labels::Queue, metrics::Metrics, plain::Form};
+use carrack_host::telemetry::{
+    labels::Queue,
+    metrics::{AlertReading, Metrics},
+    plain::Form,
+};
 use carrack_roles::server::{
-    clocks,
+    alerts, clocks,
     context::Context,
     desk::{halt_unknown, lacks_issuer},
+    reports::settings,
 };
 
 use super::{
@@ -58,6 +63,13 @@ fn show(edge: &Edge) {
     metrics.show_halt(applied.state.is_halted());
     let unheard = unheard_datacenters(&applied.state, context.replica.log_time());
     metrics.show_silent_datacenters(unheard.map(|(name, silence)| (name.to_string(), silence)));
+    let compromised = alerts::compromised_roots(context, &applied.state);
+    metrics.show_alerts(&AlertReading {
+        compromised_roots: compromised.len(),
+        is_active_root_compromised: compromised.iter().any(|root| root.is_active),
+        is_rotation_stalled: alerts::stalled_rotation(context, &applied.state).is_some(),
+        mismatched_settings: settings::mismatches(context, &applied.state).len(),
+    });
     edge.leaves.show();
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn revoke(call: Call) -> Result<Response, HttpError> {
     })?;
     let issuer = key_id("IssuerID", &issuer)?;
     let view = call.committed_view().await?;
-    log::warn!(%issuer, is_forced, accessor = ?view.caller.accessor(), "an issuer is revoked");
+    log::warn!(%issuer, is_forced, accessor = view.caller.accessor().map(log::display), "an issuer is revoked");
     call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
     call.yes()
 }
@@ -68,6 +68,9 @@ pub(super) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
     let is_being_replaced = state.rotation().is_some_and(|rotation| rotation.former == id);
     let is_compromised = state.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
     let steps = match root.phase {
+        RootPhase::Active | RootPhase::Prepared if state.rotation().is_some_and(|rotation| rotation.is_paused) => {
+            format!("Continue the paused rotation with `carrack ca resume`. Once this root is retired, run {revoke}")
+        }
         RootPhase::Active if is_being_replaced => {
             format!("Wait for the running rotation (`carrack ca status --watch`), then run {revoke}")
         }

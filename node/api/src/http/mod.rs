@@ -87,3 +87,8 @@ pub use self::{
 pub fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
     dispatch::router(edge, listener)
 }
+
+/// The server that `edge` serves.
+pub(crate) fn context_of(edge: &Edge) -> Arc<carrack_roles::server::context::Context> {
+    edge.context.clone()
+}

@@ -384,6 +384,11 @@ pub static ROUTES: &[Route] = &[
     delete("/v1/carrack/members/{member}", OperatorWrite, |call| Box::pin(members::remove(call))),
     put("/v1/carrack/join-token", OperatorWrite, |call| Box::pin(members::make_join_token(call))),
     get("/v1/carrack/federation", OperatorRead, |call| Box::pin(federation::list(call))).any_namespace(),
+    get("/v1/carrack/federation/confirmation/{name}", OperatorRead, |call| {
+        Box::pin(federation::confirmation::wait(call))
+    })
+    .any_namespace()
+    .in_primary(),
     put("/v1/carrack/federation/token", OperatorWrite, |call| Box::pin(federation::make_token(call))),
     delete("/v1/carrack/federation/{datacenter}", OperatorWrite, |call| Box::pin(federation::remove(call))),
     put("/v1/carrack/agent-token", OperatorWrite, |call| Box::pin(agents::make_token(call))),

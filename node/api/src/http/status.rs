@@ -7,9 +7,10 @@ use carrack_authority::{
     State,
     acl::AccessorId,
     issuer::{Issuer, IssuerPhase},
+    leaf::NamesInUse,
     member::Member,
     root::{Ca, Root},
-    time::Timestamp,
+    time::{Timestamp, readable},
 };
 use carrack_host::telemetry::{
     expiry::{ExpiryAlarm, WatchedCertificate},
@@ -17,8 +18,11 @@ use carrack_host::telemetry::{
 };
 use carrack_raft::rejoin;
 use carrack_roles::{
-    leader::{accounts, publish_server_ca, reviewers},
-    server::{clocks, connected::TwinAgents, leaderless, observe::watched_certificates, overdue_agents::Overdue},
+    leader::{accounts, publish_server_ca, reviewers, rotate::ROTATE},
+    server::{
+        alerts, clocks, connected::TwinAgents, leaderless, observe::watched_certificates, overdue_agents::Overdue,
+        reports::settings,
+    },
 };
 use serde::Serialize;
 
@@ -182,6 +186,9 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     if context.removal().is_some() {
         return problems;
     }
+    problems.extend(alerts::compromised_roots(context, state).into_iter().map(|root| root.problem));
+    problems.extend(alerts::stalled_rotation(context, state));
+    problems.extend(settings::mismatches(context, state));
     problems.extend(privileged_anonymous_token(state));
     problems.extend(namespace_references::problems(state));
     problems.extend(jwt::warnings::problems(state));
@@ -196,16 +203,20 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     }
     let name = |node| cluster::name(state, node);
     problems.extend(context.silence.wrong_clocks().iter().map(|(node, ahead)| clocks::wrong(&name(*node), *ahead)));
+    problems.extend(context.silence.latency.problem(state));
     problems.extend(silent(call, state, standing.leader.is_some()));
     problems.extend(federation::problems(call, state));
     problems.extend(leaving(standing, state));
     problems.extend(state.roots(Ca::Mesh).bundle().iter().filter_map(|root| revoked_issuer_advice(state, root)));
+    problems.extend(NamesInUse::of_services(state).check_roots(state).err());
     problems.extend(overdue(state, call.now()));
     problems.extend(state.members().filter_map(|member| lagging(state, member, call.now())));
     problems.extend(twins(call, state));
     problems.extend(overdue_agents(call));
     problems.extend(integration_problems::list(call, state));
-    problems.extend(troubles.iter().map(|(task, text)| format!("{task}: {text}")));
+    // In the primary, `stalled_rotation` has reported this error.
+    let troubles = troubles.iter().filter(|(task, _)| *task != ROTATE || state.primary().is_some());
+    problems.extend(troubles.map(|(task, text)| format!("{task}: {text}")));
     problems
 }
 
@@ -369,10 +380,10 @@ fn lagging(state: &State, member: &Member, now: Timestamp) -> Option<String> {
     let more = told.lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     Some(format!(
-        "agents of server {} have not taken over bundle {}, as it said {} s ago: {}{more}; look at their logs, and at `carrack agent cache` on their hosts",
+        "agents of server {} have not taken over bundle {}, as it said {} ago: {}{more}; look at their logs, and at `carrack agent cache` on their hosts",
         member.name,
         state.bundle_revision(),
-        now.since(told.told_at).as_secs(),
+        readable(now.since(told.told_at)),
         named.join(", "),
     ))
 }

@@ -2,6 +2,7 @@
 //! is about their own datacenter alone, or carries a client's own token.
 
 mod calls;
+mod reports;
 pub(crate) mod shares;
 mod tables;
 
@@ -41,8 +42,8 @@ use carrack_roles::server::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
-pub use self::calls::calls;
 use self::shares::Shares;
+pub use self::{calls::calls, reports::reports};
 use crate::{
     grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX},
     rpcs::{Answers, rpcs},

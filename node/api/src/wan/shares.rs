@@ -25,6 +25,8 @@ const SIGNATURES_PER_SECOND: u32 = 4;
 const ANNOUNCEMENTS_PER_SECOND: u32 = 1;
 /// In a rotation it tells of each step as it is taken, and each is an entry of the log here.
 const STANDINGS_PER_SECOND: u32 = 4;
+/// A secondary's leader sends at most four reports per second, and a former leader may still be sending.
+const REPORTS_PER_SECOND: u32 = 8;
 
 /// The share of one datacenter.
 pub struct Share {
@@ -34,6 +36,7 @@ pub struct Share {
     signing: Admission,
     announcing: Admission,
     standing: Admission,
+    reporting: Admission,
 }
 
 impl Default for Share {
@@ -45,6 +48,7 @@ impl Default for Share {
             signing: Admission::default(),
             announcing: Admission::default(),
             standing: Admission::default(),
+            reporting: Admission::default(),
         }
     }
 }
@@ -77,6 +81,11 @@ impl Share {
     pub(crate) fn announcement(&self) -> Result<(), Status> {
         let admitted = self.announcing.take(ANNOUNCEMENTS_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("announcements"))
+    }
+
+    /// Applies the rate limit for status reports.
+    pub(crate) fn report(&self) -> Result<(), Status> {
+        self.reporting.take(REPORTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("reports"))
     }
 
     /// Whether it may tell now where it is with the roots.

@@ -1,5 +1,6 @@
 //! The metrics of one server or agent, in a registry of its own: several can live in one process.
 
+mod alerts;
 mod host;
 mod register;
 
@@ -21,8 +22,10 @@ use prometheus_client::{
     },
 };
 
+pub use self::alerts::AlertReading;
 pub use self::host::AgentReading;
 use self::{
+    alerts::AlertMetrics,
     host::{AgentMetrics, AgentsMetrics, HostMetrics},
     register::Register,
 };
@@ -72,6 +75,7 @@ pub struct Metrics {
     expired_peers_accepted: Counter,
     queue_depth: Family<OfQueue, Gauge>,
     expiry: Expiry,
+    alerts: AlertMetrics,
     host: HostMetrics,
     agent: AgentMetrics,
     agents: AgentsMetrics,
@@ -145,6 +149,7 @@ impl Metrics {
     pub fn new() -> Self {
         let (mut metrics, mut registry) = (Self::unregistered(), Register::default());
         metrics.register_issuing(&mut registry);
+        metrics.alerts.register(&mut registry);
         metrics.register_raft(&mut registry);
         metrics.register_federation(&mut registry);
         metrics.register_edges(&mut registry);
@@ -207,6 +212,7 @@ impl Metrics {
             expired_peers_accepted: Counter::default(),
             queue_depth: Family::default(),
             expiry: Expiry { watched: Mutex::default(), timestamp: Family::default(), remaining: Family::default() },
+            alerts: AlertMetrics::default(),
             host: HostMetrics::default(),
             agent: AgentMetrics::default(),
             agents: AgentsMetrics::default(),

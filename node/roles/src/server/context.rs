@@ -39,6 +39,7 @@ use super::{
     overdue_agents::OverdueAgents,
     own_leaf::OwnLeaf,
     presence::Presence,
+    reports::Reports,
     search::Search,
     silence::Silence,
     task::Troubles,
@@ -133,6 +134,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// What other servers and datacenters have reported to this server.
+    pub fn reports(&self) -> &Reports {
+        &self.search.peers.reports
+    }
+
     /// When the certificate expired that a server shows although it has had another one since: it runs from an old copy.
     pub fn outdated(&self, node: NodeId) -> Option<Timestamp> {
         self.search.peers.outdated(node)

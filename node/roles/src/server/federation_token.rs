@@ -8,12 +8,14 @@ use std::{fmt, str::FromStr, time::Duration};
 use carrack_authority::{
     Command, Rejection,
     acl::token::federation_secret_digest,
-    federation::{FEDERATION_TOKEN_TTL_MAX, FederationToken},
+    federation::{Datacenter, FEDERATION_TOKEN_TTL_MAX, FederationToken, WAN_ADDRESSES_MAX},
+    given::Given,
     id::{Digest, Revision},
     root::Ca,
     spiffe::{Name, TrustDomain},
     time::{Timestamp, span},
 };
+use carrack_host::config::HostPort;
 use carrack_raft::ProposeError;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -22,7 +24,11 @@ use super::{
     context::Context,
     task::PROPOSE_WITHIN,
     token_text::{BadToken, SECRET_BYTES, TokenKind, TokenParts, TokenSecret},
+    wan::nat::{merge, with_hosts_of},
 };
+
+/// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they cannot dial.
+const WAN_PREFIX: &str = "wan=";
 
 /// Federation tokens among the kinds of tokens.
 const KIND: TokenKind = TokenKind {
@@ -40,6 +46,8 @@ pub struct FederationTokenText {
     pub pin: Digest,
     /// Where the primary's servers answer, as `host:port` of their gRPC ports.
     pub addresses: Vec<String>,
+    /// External addresses of the primary's WAN ports. Empty if the advertised ones are reachable.
+    pub wan_addresses: Vec<String>,
     /// The primary.
     pub primary: Name,
     /// The name space that both will share.
@@ -54,12 +62,18 @@ impl FederationTokenText {
         federation_secret_digest(&*self.secret)
     }
 
+    /// Adds the token's external WAN addresses to the record of the primary.
+    pub fn add_wan_addresses(&self, primary: &mut Datacenter) {
+        primary.wan_addresses = merge(self.wan_addresses.iter().chain(&primary.wan_addresses));
+    }
+
     /// The text that an operator carries to the new datacenter. It is a secret.
     pub fn expose_text(&self) -> Zeroizing<String> {
+        let wan_addresses = self.wan_addresses.iter().map(|address| format!("{WAN_PREFIX}{address}"));
         KIND.encode(&TokenParts {
             secret: self.secret.clone(),
             pin: self.pin,
-            addresses: self.addresses.clone(),
+            addresses: self.addresses.iter().cloned().chain(wan_addresses).collect(),
             primary: Some(self.primary.clone()),
             trust_domain: Some(self.trust_domain.clone()),
             datacenter: self.datacenter.clone(),
@@ -79,10 +93,12 @@ impl FromStr for FederationTokenText {
 
     fn from_str(text: &str) -> Result<Self, BadToken> {
         let parts = KIND.decode(text)?;
+        let (wan, addresses): (Vec<_>, Vec<_>) = parts.addresses.into_iter().partition(|it| it.starts_with(WAN_PREFIX));
         Ok(Self {
             secret: parts.secret,
             pin: parts.pin,
-            addresses: parts.addresses,
+            addresses,
+            wan_addresses: wan.iter().filter_map(|it| it.strip_prefix(WAN_PREFIX)).map(Into::into).collect(),
             primary: KIND.own(parts.primary)?,
             trust_domain: KIND.own(parts.trust_domain)?,
             datacenter: parts.datacenter,
@@ -99,6 +115,9 @@ pub enum CreateFederationTokenError {
     /// The life is out of its bounds.
     #[error("a federation token lives from 1s to {}, got {}", span(FEDERATION_TOKEN_TTL_MAX), span(*.0))]
     BadTtl(Duration),
+    /// An external address is invalid, or there are too many.
+    #[error("{0}")]
+    BadAddress(String),
     /// The datacenter has not begun.
     #[error("this datacenter has no server CA yet: see `carrack status`")]
     NotBegun,
@@ -115,26 +134,71 @@ pub enum CreateFederationTokenError {
     Rejected(#[from] Rejection),
 }
 
+/// The addresses at which a new datacenter reaches a primary behind NAT, each as `HOST[:PORT]`. The default port is the advertised one.
+#[derive(Clone, Debug, Default)]
+pub struct ExternalAddresses {
+    /// Addresses of the gRPC ports. Default: the advertised addresses.
+    pub grpc: Vec<String>,
+    /// Addresses of the WAN ports. Default: the hosts of `grpc`.
+    pub wan: Vec<String>,
+}
+
+/// Validates `given`, and completes each address that has no port with the ports of `advertised`.
+fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, CreateFederationTokenError> {
+    if given.len() > WAN_ADDRESSES_MAX {
+        let text = format!("{} external addresses are given, but the limit is {WAN_ADDRESSES_MAX}", given.len());
+        return Err(CreateFederationTokenError::BadAddress(text));
+    }
+    let mut resolved = Vec::new();
+    for text in given {
+        let bare = HostPort { host: text.trim_start_matches('[').trim_end_matches(']').into(), port: 1 }.to_string();
+        match text.parse::<HostPort>() {
+            Ok(address) if address.port != 0 && bare.parse::<HostPort>().is_err() => resolved.push(address.to_string()),
+            _ if bare.parse::<HostPort>().is_ok() => resolved.extend(with_hosts_of(&[bare], advertised)),
+            _ => {
+                let text =
+                    format!("the external address `{}` is invalid: expected HOST or HOST:PORT", Given::new(text));
+                return Err(CreateFederationTokenError::BadAddress(text));
+            }
+        }
+    }
+    Ok(merge(&resolved))
+}
+
 /// Makes a federation token for one named datacenter, and answers its text with its end.
 pub async fn create_federation_token(
     context: &Context,
     datacenter: Name,
     ttl: Duration,
 ) -> Result<(FederationTokenText, Timestamp), CreateFederationTokenError> {
+    create_federation_token_via(context, datacenter, ttl, &ExternalAddresses::default()).await
+}
+
+/// Like [`create_federation_token`], for a datacenter that reaches the primary at `external` addresses.
+pub async fn create_federation_token_via(
+    context: &Context,
+    datacenter: Name,
+    ttl: Duration,
+    external: &ExternalAddresses,
+) -> Result<(FederationTokenText, Timestamp), CreateFederationTokenError> {
     if ttl < Duration::from_secs(1) || ttl > FEDERATION_TOKEN_TTL_MAX {
         return Err(CreateFederationTokenError::BadTtl(ttl));
     }
     let applied = context.replica.state();
     let root = applied.state.roots(Ca::Server).active().cloned().ok_or(CreateFederationTokenError::NotBegun)?;
-    if applied.state.own_datacenter().is_none_or(|own| own.wan_addresses.is_empty()) {
+    let advertised_wan = applied.state.own_datacenter().map(|own| own.wan_addresses).unwrap_or_default();
+    if advertised_wan.is_empty() {
         return Err(CreateFederationTokenError::NoWan);
     }
+    let advertised: Vec<String> = applied.state.members().map(|member| member.addresses.grpc.clone()).collect();
+    let (grpc, wan) = (resolve(&external.grpc, &advertised)?, resolve(&external.wan, &advertised_wan)?);
     let mut secret = Zeroizing::new([0; SECRET_BYTES]);
     context.entropy.fill(&mut *secret);
     let text = FederationTokenText {
         secret,
         pin: root.made.certificate.digest(),
-        addresses: applied.state.members().map(|member| member.addresses.grpc.clone()).collect(),
+        wan_addresses: if wan.is_empty() { with_hosts_of(&grpc, &advertised_wan) } else { wan },
+        addresses: if grpc.is_empty() { advertised } else { grpc },
         primary: context.identity.datacenter.clone(),
         trust_domain: context.identity.trust_domain.clone(),
         datacenter: datacenter.clone(),
@@ -156,9 +220,22 @@ mod tests {
             secret: Zeroizing::new([7; SECRET_BYTES]),
             pin: Digest([9; 32]),
             addresses: vec!["10.0.0.1:8503".into()],
+            wan_addresses: vec!["192.0.2.1:8302".into()],
             primary: Name::parse("datacenter", "dc1").unwrap(),
             trust_domain: "example.org".parse().unwrap(),
             datacenter: Name::parse("datacenter", "dc2").unwrap(),
+        }
+    }
+
+    #[test]
+    fn an_external_address_defaults_to_the_advertised_port() {
+        let resolved = |text: &str| resolve(&[text.into()], &["10.0.0.1:8503".into()]).ok().map(|all| all.join(" "));
+        for (given, address) in [("nat", "nat:8503"), ("nat:1", "nat:1"), ("::1", "[::1]:8503"), ("[::1]:1", "[::1]:1")]
+        {
+            assert_eq!(resolved(given).as_deref(), Some(address));
+        }
+        for invalid in ["", "nat:0", "192.0.2.1:0", "nat:x", "https://nat", "a b"] {
+            assert_eq!(resolved(invalid), None, "{invalid}");
         }
     }
 

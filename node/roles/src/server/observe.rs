@@ -19,7 +19,7 @@ use carrack_host::{
 use carrack_raft::{Role, Status};
 use tokio::{sync::watch, time::Instant};
 
-use super::{clocks, context::Context};
+use super::{alerts, clocks, context::Context};
 
 /// How often metrics that nobody changes as a side effect are refreshed: twice in a usual scrape interval.
 const REFRESH: Duration = Duration::from_secs(5);
@@ -38,9 +38,10 @@ pub async fn observe(context: Arc<Context>, mut stopped: watch::Receiver<bool>) 
         context.metrics.show_log_time_ahead(clocks::ahead(&context.replica.state().state, &status));
         context.metrics.show_federation(&federation(&context));
         context.halt_seen.look(context.replica.state().state.is_halted(), context.replica.log_time());
+        alerts::observe_rotation(&context, &context.replica.state().state);
         let watched = watched_certificates(&context.replica.state().state);
         for (certificate, alarm) in alarms.observe(&watched, context.replica.log_time()) {
-            log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, ?alarm, "a certificate nears its end");
+            log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::error_text::variant_words(&alarm), "a certificate nears its end");
         }
         context.metrics.watch_certificates(watched);
         if Instant::now() >= look_at_agents {

@@ -18,6 +18,8 @@ use carrack_host::{log, tls::peer::PeerRefusal};
 use carrack_raft::ports::{PeerDirectory, Refusal};
 use uuid::Uuid;
 
+use super::reports::Reports;
+
 /// The most servers whose places are heard of: those that this server knows, and as many that came while it was away.
 const HEARD_MAX: usize = 2 * MEMBERS_MAX;
 /// The most places of one server beside the recorded one: each is tried with every connection to it.
@@ -42,6 +44,7 @@ pub struct Peers {
     outdated: Mutex<BTreeMap<NodeId, Timestamp>>,
     /// What another server has said of this one's removal: its id is never used again.
     removal: OnceLock<String>,
+    pub(super) reports: Reports,
 }
 
 /// What was heard of a server's place while this one was recorded; another record is newer.
@@ -61,6 +64,7 @@ impl Peers {
             heard: Mutex::default(),
             outdated: Mutex::default(),
             removal: OnceLock::new(),
+            reports: Reports::default(),
         }
     }
 

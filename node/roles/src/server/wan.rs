@@ -1,5 +1,7 @@
 //! What the federation needs of this server: its replicated log, its CA provider, and the way to other datacenters' servers.
 
+pub(super) mod nat;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
@@ -8,7 +10,7 @@ use std::{
 
 use carrack_authority::{
     Command, Outcome, State, WatchKey,
-    federation::{Cursor, Datacenter, Table},
+    federation::{Change, Cursor, Datacenter, Table},
     id::{Digest, FeatureLevel, NodeId, Revision},
     key::{Der, PublicKey},
     root::Root,
@@ -21,7 +23,11 @@ use carrack_federation::{
     Announcement, Digests, Following, FromPrimary, Heard, IssuerSigner, Log, LogError, WanError,
     ports::{IssuerAsked, IssuerToSign},
 };
-use carrack_host::{keys::serial::random_serial, log, tls::wan_dialer::WanDialer};
+use carrack_host::{
+    keys::serial::random_serial,
+    log,
+    tls::{error::TlsFailure, wan_dialer::WanDialer},
+};
 use carrack_outside::provider;
 use carrack_proto::{
     convert::wan::{
@@ -37,7 +43,7 @@ use carrack_raft::{
 };
 use futures::{
     StreamExt,
-    future::{BoxFuture, FutureExt, select_all},
+    future::{BoxFuture, FutureExt, join_all, select_all},
     stream::FuturesUnordered,
 };
 use tokio::{
@@ -49,6 +55,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
+use self::nat::{keep_external_addresses, with_hosts_of};
 use super::{
     grpc_client::{connect, reason, within},
     presence::Presence,
@@ -201,9 +208,32 @@ struct Way {
     /// The address that failed last: the others are tried before it.
     failed: Option<String>,
     /// Until when nobody is dialled again, because nobody answered just now, and why.
-    unreachable: Option<(Instant, String)>,
+    unreachable: Option<(Instant, WanError)>,
     /// Held while its servers are dialled: who wants to speak to them meanwhile waits for what comes of it.
     dialling: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The failed attempts to connect to one datacenter.
+#[derive(Default)]
+struct Attempts {
+    /// Each address with its error.
+    errors: Vec<String>,
+    /// Whether a server was reachable and TLS failed.
+    has_tls_failure: bool,
+}
+
+impl Attempts {
+    fn into_error(mut self, datacenter: Name) -> WanError {
+        // The same failures give the same text, in whichever order they occurred.
+        self.errors.sort();
+        let reason =
+            if self.errors.is_empty() { "it has sent no address of a server".into() } else { self.errors.join("; ") };
+        if self.has_tls_failure {
+            WanError::Tls { datacenter, reason }
+        } else {
+            WanError::Unreachable { datacenter, reason }
+        }
+    }
 }
 
 /// A server of another datacenter.
@@ -242,7 +272,7 @@ impl WanChannels {
             return known;
         }
         let (first, last) = self.in_turn(datacenter);
-        let mut tried = Vec::new();
+        let mut tried = Attempts::default();
         for addresses in [first, last] {
             if let Some(open) = self.open(datacenter, &addresses, &mut tried).await {
                 return Ok(open);
@@ -250,13 +280,19 @@ impl WanChannels {
         }
         // None is where it was: a configured server may say where they are now.
         let (found, mut failures) = self.search.wan_addresses_of(name).await;
-        tried.append(&mut failures);
+        tried.errors.append(&mut failures);
         if let Some(open) = self.open(datacenter, &found, &mut tried).await {
             return Ok(open);
         }
-        let reason = if tried.is_empty() { "it has sent no address of a server".into() } else { tried.join("; ") };
-        self.lock().entry(name.clone()).or_default().unreachable = Some((Instant::now() + ASK_AGAIN, reason.clone()));
-        Err(WanError::Unreachable { datacenter: name.clone(), reason })
+        // Behind NAT, it reports internal addresses, and the configured host is its external one.
+        let mut external = with_hosts_of(&self.search.configured, &found);
+        external.retain(|address| !found.contains(address) && !datacenter.wan_addresses.contains(address));
+        if let Some(open) = self.open(datacenter, &external, &mut tried).await {
+            return Ok(open);
+        }
+        let error = tried.into_error(name.clone());
+        self.lock().entry(name.clone()).or_default().unreachable = Some((Instant::now() + ASK_AGAIN, error.clone()));
+        Err(error)
     }
 
     /// Opens the way to whichever of these addresses answers first; what happened to each if none does.
@@ -264,22 +300,19 @@ impl WanChannels {
         &self,
         datacenter: &Datacenter,
         addresses: &[String],
-        tried: &mut Vec<String>,
+        tried: &mut Attempts,
     ) -> Option<(String, Channel)> {
-        match timeout(REACH_WITHIN, self.race(&datacenter.name, addresses)).await {
-            Ok(Ok(open)) => {
+        match timeout(REACH_WITHIN, self.race(&datacenter.name, addresses, tried)).await {
+            Ok(Some(open)) => {
                 let mut ways = self.lock();
                 let way = ways.entry(datacenter.name.clone()).or_default();
                 (way.open, way.failed, way.unreachable) = (Some(open.clone()), None, None);
                 way.recorded.clone_from(&datacenter.wan_addresses);
                 Some(open)
             }
-            Ok(Err(mut failures)) => {
-                tried.append(&mut failures);
-                None
-            }
+            Ok(None) => None,
             Err(_) => {
-                tried.push(format!("{}: no answer within {} s", addresses.join(", "), REACH_WITHIN.as_secs()));
+                tried.errors.push(format!("{}: no answer within {} s", addresses.join(", "), REACH_WITHIN.as_secs()));
                 None
             }
         }
@@ -295,24 +328,24 @@ impl WanChannels {
         if let Some(open) = way.open.clone().filter(|(address, _)| is_there(address)) {
             return Some(Ok(open));
         }
-        let (_, reason) = way.unreachable.clone().filter(|(until, _)| Instant::now() < *until)?;
-        Some(Err(WanError::Unreachable { datacenter: datacenter.name.clone(), reason }))
+        let (_, error) = way.unreachable.clone().filter(|(until, _)| Instant::now() < *until)?;
+        Some(Err(error))
     }
 
-    /// Dials all of them at once; the first that answers is taken. The error has what happened to each.
-    async fn race(&self, datacenter: &Name, addresses: &[String]) -> Result<(String, Channel), Vec<String>> {
+    /// Dials all of them at once; the first that answers is taken. Failures are added to `tried`.
+    async fn race(&self, datacenter: &Name, addresses: &[String], tried: &mut Attempts) -> Option<(String, Channel)> {
         let dialing = addresses.iter().map(|address| async move { (address, self.connect(datacenter, address).await) });
         let mut dialing: FuturesUnordered<_> = dialing.collect();
-        let mut failures = Vec::new();
         while let Some((address, connected)) = dialing.next().await {
             match connected {
-                Ok(channel) => return Ok((address.clone(), channel)),
-                Err(error) => failures.push(format!("{address}: {}", chain_of(&error))),
+                Ok(channel) => return Some((address.clone(), channel)),
+                Err(error) => {
+                    tried.has_tls_failure |= TlsFailure::find(&error).is_some();
+                    tried.errors.push(format!("{address}: {}", chain_of(&error)));
+                }
             }
         }
-        // In whichever order they failed, the same trouble is the same text.
-        failures.sort();
-        Err(failures)
+        None
     }
 
     /// The addresses, and apart from them the one that failed last.
@@ -325,7 +358,7 @@ impl WanChannels {
         let (dialer, name, address) = (self.dialer.clone(), datacenter.clone(), address.to_owned());
         let dial = move || {
             let (dialer, name, address) = (dialer.clone(), name.clone(), address.clone());
-            async move { dialer.connect(&name, &address).await }
+            async move { dialer.connect_confirmed(&name, &address).await }
         };
         let settings = |endpoint: Endpoint| {
             endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE).keep_alive_while_idle(true)
@@ -354,6 +387,15 @@ impl WanChannels {
         }
         self.leave(&datacenter, &reached.address);
         WanError::Unreachable { datacenter, reason: reason(status) }
+    }
+
+    /// Whether `datacenter` refuses this datacenter as unknown, and none of its servers accepts it.
+    pub(super) async fn is_unknown_to(&self, datacenter: &Datacenter) -> bool {
+        let probe = |address| timeout(REACH_WITHIN, self.dialer.connect_confirmed(&datacenter.name, address));
+        let results = join_all(datacenter.wan_addresses.iter().map(String::as_str).map(probe)).await;
+        let is_unknown = |error| matches!(TlsFailure::find(error), Some(TlsFailure::NotFederated));
+        let finished = || results.iter().flatten();
+        finished().all(Result::is_err) && finished().any(|result| result.as_ref().is_err_and(|error| is_unknown(error)))
     }
 
     /// Speaks to another server of a datacenter next, if it is this one that is spoken to.
@@ -393,6 +435,7 @@ impl FromPrimary for ToPrimary {
             });
             let opened = opened.map_err(|status| self.0.failed(&reached, &status))?;
             let (channels, server) = (self.0.clone(), reached.address.clone());
+            let recorded = primary.wan_addresses.clone();
             let heard = opened.into_inner().map(move |item| {
                 let response = item.map_err(|status| channels.failed(&reached, &status))?;
                 let unreadable = |error: &dyn std::error::Error| WanError::Unreadable {
@@ -403,8 +446,13 @@ impl FromPrimary for ToPrimary {
                 let ending =
                     digest(&response.ending_digest).map(|digest| (Timestamp(response.ending_after_ms), digest));
                 let digests = Digests { lasting: digest(&response.digest), ending };
-                let (change, to, is_all, primary_revision) =
+                let (mut change, to, is_all, primary_revision) =
                     heard_from_wire(response).map_err(|error| unreadable(&error))?;
+                if let Change::DatacentersAndServers(all) = &mut change
+                    && let Some(primary) = all.iter_mut().find(|known| known.datacenter.is_primary)
+                {
+                    keep_external_addresses(&mut primary.datacenter.wan_addresses, &reached.address, &recorded);
+                }
                 Ok(Heard { change, to, is_all, primary_revision, digests })
             });
             Ok(Following { server, heard: heard.boxed() })

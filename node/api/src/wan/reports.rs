@@ -1,0 +1,46 @@
+//! The `Reports` service: a secondary sends its status report, and receives the primary's.
+
+use std::sync::Arc;
+
+use carrack_host::tls::wan_port::name_datacenter;
+use carrack_proto::server::{DatacenterReport, reports_server};
+use carrack_roles::server::{context::Context, reports::datacenter_report};
+use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
+
+use super::{Named, REQUEST_BYTES_MAX, WanParts, peer, shares::Shares};
+use crate::{
+    http::{self, Edge},
+    rpcs::rpcs,
+};
+
+/// The service on one server.
+pub struct Reports {
+    context: Arc<Context>,
+    shares: Arc<Shares>,
+}
+
+/// The service, with the interceptor that identifies the caller's datacenter.
+pub fn reports(edge: &Edge, parts: &WanParts) -> InterceptedService<reports_server::ReportsServer<Reports>, Named> {
+    let server =
+        reports_server::ReportsServer::new(Reports { context: http::context_of(edge), shares: parts.shares.clone() });
+    InterceptedService::new(server.max_decoding_message_size(REQUEST_BYTES_MAX), name_datacenter)
+}
+
+impl reports_server::Reports for Reports {
+    rpcs! {
+        Reports:
+        exchange(DatacenterReport) -> DatacenterReport;
+    }
+}
+
+impl Reports {
+    async fn exchange(&self, request: Request<DatacenterReport>) -> Result<Response<DatacenterReport>, Status> {
+        let peer = peer(&request)?;
+        self.shares.of(&peer.datacenter).report()?;
+        let (context, applied) = (&self.context, self.context.replica.state());
+        let is_primary = applied.state.only_in_primary("a datacenter's report");
+        is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+        context.reports().receive(&applied.state, &peer.datacenter, request.into_inner(), context.replica.log_time());
+        Ok(Response::new(datacenter_report(context, &applied.state)))
+    }
+}

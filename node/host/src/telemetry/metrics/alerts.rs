@@ -1,0 +1,50 @@
+//! Gauges for the problems in `carrack status` that should page an operator.
+
+use prometheus_client::metrics::gauge::Gauge;
+
+use super::{Metrics, register::Register};
+
+/// The current alerts of one server.
+#[derive(Clone, Copy, Debug)]
+pub struct AlertReading {
+    /// Compromised or tainted roots in the trust bundle.
+    pub compromised_roots: usize,
+    /// Whether one of them is the active root.
+    pub is_active_root_compromised: bool,
+    /// Whether the root rotation is stalled.
+    pub is_rotation_stalled: bool,
+    /// Settings that must agree between servers and do not.
+    pub mismatched_settings: usize,
+}
+
+#[derive(Default)]
+pub(super) struct AlertMetrics {
+    compromised_roots: Gauge,
+    active_root_compromised: Gauge,
+    rotation_stalled: Gauge,
+    mismatched_settings: Gauge,
+}
+
+impl AlertMetrics {
+    pub(super) fn register(&self, registry: &mut Register) {
+        let help = "Compromised or tainted roots that are still in the trust bundle, including the active root";
+        registry.register("compromised_roots", help, self.compromised_roots.clone());
+        let help = "1 while certificates are issued under a compromised or tainted root";
+        registry.register("active_root_compromised", help, self.active_root_compromised.clone());
+        let help = "1 while a root rotation has a failing step, has made no progress for 5 minutes, or is paused during a compromise";
+        registry.register("rotation_stalled", help, self.rotation_stalled.clone());
+        let help = "Settings whose values differ between servers that must share them";
+        registry.register("mismatched_settings", help, self.mismatched_settings.clone());
+    }
+}
+
+impl Metrics {
+    /// Updates the alert gauges.
+    pub fn show_alerts(&self, reading: &AlertReading) {
+        let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
+        self.alerts.compromised_roots.set(count(reading.compromised_roots));
+        self.alerts.active_root_compromised.set(i64::from(reading.is_active_root_compromised));
+        self.alerts.rotation_stalled.set(i64::from(reading.is_rotation_stalled));
+        self.alerts.mismatched_settings.set(count(reading.mismatched_settings));
+    }
+}
