@@ -1,5 +1,8 @@
 //! `carrack ca`: the mesh's CA. Rotations have a file of their own.
 
+pub(super) mod confirmation;
+mod revoke;
+
 use std::path::PathBuf;
 
 use carrack_authority::x509::pem::CERTIFICATE;
@@ -7,6 +10,7 @@ use clap::{ArgGroup, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
 
+use self::confirmation::{Change, Confirmation};
 use super::{
     api::Roots,
     ca_config::{CONFIGURATION, change, change_configuration, plan_changes, read_changes, show_configuration},
@@ -78,7 +82,7 @@ pub enum CaCommand {
         #[arg(value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// Stop issuing leaves in the whole datacenter
+    /// Stop issuing leaves in this datacenter; in the primary, in every datacenter
     Halt,
     /// Issue again
     Unhalt,
@@ -129,7 +133,7 @@ pub enum CaCommand {
         #[arg(long, value_name = "ID")]
         issuer: Option<String>,
         /// A compromised server: revoke its issuers, remove it, and rotate the root without a bridge. By name or id; one of another
-        /// datacenter by DATACENTER/ID
+        /// datacenter by DATACENTER/NAME or DATACENTER/ID
         #[arg(long, value_name = "SERVER")]
         server: Option<String>,
         /// The root's id, as `carrack ca status` shows it
@@ -183,13 +187,13 @@ impl CaCommand {
             Self::Pause => rotation::pause(client, output).await,
             Self::Resume { skip_partner_wait } => rotation::resume(*skip_partner_wait, client, output).await,
             Self::Rollback { rotation } => rollback::run(*rotation, client, output).await,
-            Self::Taint { root, reason } => rotation::taint(root, reason, client, output).await,
+            Self::Taint { root, reason } => revoke::taint(root, reason, client, output).await,
             Self::Schedule { period } => rotation::schedule(period, client, output).await,
             Self::Revoke { server: Some(server), reason, .. } => {
-                rotation::revoke_server(server, reason, client, output).await
+                revoke::revoke_server(server, reason, client, output).await
             }
             Self::Revoke { root: Some(root), reason, force, .. } => {
-                rotation::revoke_root(root, reason, *force, client, output).await
+                revoke::revoke_root(root, reason, *force, client, output).await
             }
             Self::Revoke { issuer, reason, force, .. } => {
                 revoke(issuer.as_deref().unwrap_or_default(), reason, *force, client, output).await
@@ -231,26 +235,26 @@ async fn roots(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
 
 async fn halt(halted: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.write(HALT, &json!({ "Halted": halted })).await?;
-    if output.format() == Format::Json {
-        return output.json(&json!({ "Halted": halted }));
-    }
-    // What was asked for is done: where else it holds is said where that is known.
+    // The change has succeeded, so a failure to read the status must not fail the command.
     let status = rotation_status::fetch(client).await.ok().map(|(status, _)| status);
     let primary = status.as_ref().map_or("", |status| &status.primary);
-    let is_primary = status.as_ref().is_some_and(|status| status.datacenter == status.primary);
-    let is_alone = status.as_ref().is_none_or(|status| status.datacenters.len() < 2);
+    let is_secondary = status.as_ref().is_some_and(|status| status.datacenter != status.primary);
+    let is_local = is_secondary || status.as_ref().is_some_and(|status| status.datacenters.len() < 2);
     let is_still_halted = status.as_ref().is_some_and(|status| status.halted);
-    match halted {
-        true if is_primary && !is_alone => output.line(
-            "Issuing is halted in every datacenter, because this is the primary: no leaf is recorded or released until `carrack ca unhalt`.",
-        ),
-        true => output.line("Issuing is halted: no leaf is recorded or released until `carrack ca unhalt`."),
-        false if is_still_halted && !is_primary => output.line(&format!(
-            "Issuing is still halted by the primary {}: `carrack ca unhalt` there resumes it.",
-            visible(primary)
-        )),
-        false => output.line("Issuing is resumed."),
+    let change = if halted { Change::Halt } else { Change::Unhalt };
+    let confirmation = if is_local { Confirmation::local(change) } else { Confirmation::wait(change, client).await };
+    if output.format() == Format::Json {
+        return output.json(&confirmation.added_to(json!({ "Halted": halted })));
     }
+    let scope = if is_local || status.is_none() { String::new() } else { format!(" {}", confirmation.scope()) };
+    output.line(&if halted {
+        format!("Issuing is halted{scope}: no leaf is recorded or released until `carrack ca unhalt`.")
+    } else if is_still_halted && is_secondary {
+        format!("Issuing is still halted by the primary {}: `carrack ca unhalt` there resumes it.", visible(primary))
+    } else {
+        "Issuing is resumed.".into()
+    })?;
+    confirmation.print(output)
 }
 
 async fn revoke(
@@ -261,12 +265,15 @@ async fn revoke(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     client.write(ISSUER_REVOCATION, &json!({ "IssuerID": issuer, "Reason": reason, "Force": force })).await?;
+    let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
     match output.format() {
-        Format::Json => output.json(&json!({ "Revoked": issuer })),
+        Format::Json => output.json(&confirmation.added_to(json!({ "Revoked": issuer }))),
         Format::Table => {
             output.line(&format!(
-                "The issuer {issuer} is revoked in every datacenter: it signs nothing more, its server creates another one, and agents renew its leaves."
+                "The issuer {issuer} is revoked {}: it signs nothing more, its server creates another one, and agents renew its leaves.",
+                confirmation.scope()
             ))?;
+            confirmation.print(output)?;
             let advice = rotation::revoked_issuer_advice(client).await;
             if advice.is_empty() {
                 // An older server gives no advice.

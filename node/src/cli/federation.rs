@@ -1,8 +1,11 @@
 //! `carrack federation token|list|show|remove`: the datacenters of the trust domain.
 
+use std::time::Duration;
+
+use carrack_authority::time::readable;
 use clap::Subcommand;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     api::{Federation, FederationDatacenter, FederationToken, HiddenToken, Secondary, segment},
@@ -38,6 +41,13 @@ pub enum FederationCommand {
         /// How long it may be used, such as 30m; default: the server's
         #[arg(long, value_name = "DURATION", value_parser = duration_text)]
         ttl: Option<String>,
+        /// Address at which the new datacenter reaches the primary's gRPC port, for example through NAT; may be repeated; default: the
+        /// advertised addresses
+        #[arg(long, alias = "address", value_name = "HOST[:PORT]", value_delimiter = ',')]
+        external_address: Vec<String>,
+        /// Address at which it reaches the primary's WAN port; may be repeated; default: each --external-address host with the advertised port
+        #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
+        external_wan_address: Vec<String>,
     },
     /// List the datacenters
     List,
@@ -59,7 +69,21 @@ impl FederationCommand {
     /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Token { datacenter, ttl } => token(datacenter, ttl.as_deref(), client, output).await,
+            Self::Token { datacenter, ttl, external_address, external_wan_address } => {
+                let mut body = json!({ "Datacenter": datacenter });
+                if let Some(ttl) = ttl {
+                    body["TTL"] = json!(ttl);
+                }
+                // An older server refuses these fields.
+                for (field, addresses) in
+                    [("ExternalAddresses", external_address), ("ExternalWanAddresses", external_wan_address)]
+                {
+                    if !addresses.is_empty() {
+                        body[field] = json!(addresses);
+                    }
+                }
+                token(&body, client, output).await
+            }
             Self::List => list(client, output).await,
             Self::Show { name } => show(name.as_deref(), client, output).await,
             Self::Remove { name } => remove(name, client, output).await,
@@ -67,12 +91,8 @@ impl FederationCommand {
     }
 }
 
-async fn token(datacenter: &str, ttl: Option<&str>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let mut body = json!({ "Datacenter": datacenter });
-    if let Some(ttl) = ttl {
-        body["TTL"] = json!(ttl);
-    }
-    let answer = client.write(TOKEN_ROUTE, &body).await?;
+async fn token(body: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let answer = client.write(TOKEN_ROUTE, body).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }
@@ -96,6 +116,8 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
         primary: federation.primary == federation.datacenter,
         wan_addresses: federation.wan_addresses.clone(),
         known_since: String::new(),
+        last_contact: None,
+        last_contact_seconds_ago: None,
         issuers: None,
         issuers_until: None,
         feature_level: None,
@@ -118,9 +140,14 @@ fn print_datacenters<'a>(
             or_dash(Some(datacenter.known_since.clone()).filter(|since| !since.is_empty())),
             or_dash(datacenter.issuers.map(|issuers| issuers.to_string())),
             or_dash(datacenter.issuers_until.clone()),
+            or_dash(
+                datacenter
+                    .last_contact_seconds_ago
+                    .map(|seconds| format!("{} ago", readable(Duration::from_secs(seconds)))),
+            ),
         ]
     });
-    let headings = ["Datacenter", "Role", "WAN addresses", "Known since", "Issuers signed", "Until"];
+    let headings = ["Datacenter", "Role", "WAN addresses", "Known since", "Issuers signed", "Until", "Last contact"];
     output.table(headings, rows)
 }
 
@@ -181,7 +208,7 @@ pub fn print_secondary(secondary: &Secondary, output: &mut Output<'_>) -> Result
             },
             or_dash(stream.lag.map(|lag| lag.to_string())),
             or_dash(
-                stream.silent_seconds.map(|seconds| format!("{seconds} s ago")).or_else(|| stream.heard_at.clone()),
+                stream.silent_seconds.map(|seconds| format!("{} ago", carrack_authority::time::readable(std::time::Duration::from_secs(seconds)))).or_else(|| stream.heard_at.clone()),
             ),
             or_dash(stream.trouble.clone()),
         ]

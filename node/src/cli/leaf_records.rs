@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::{
     api::IssuanceRecord,
+    ca::confirmation::{Change, Confirmation},
     client::Client,
     error::CliError,
     issuance,
@@ -197,13 +198,13 @@ async fn revoke_one(
     }
     let until = arguments.until.clone().or_else(|| leaf.map(|leaf| leaf.not_after));
     write_revocation(serial, until.as_deref(), &arguments.reason, client).await?;
+    let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
     if output.format() == Format::Json {
-        return output.json(&json!({ "Revoked": serial }));
+        return output.json(&confirmation.added_to(json!({ "Revoked": serial })));
     }
     let serial = visible(serial);
-    output.line(&format!(
-        "The leaf {serial} is revoked: `authorize` refuses it in every datacenter that is connected to the primary."
-    ))?;
+    output.line(&format!("The leaf {serial} is revoked: `authorize` refuses it {}.", confirmation.scope()))?;
+    confirmation.print(output)?;
     output.line(
         "Verifiers that do not ask `authorize` trust it until it expires. Who keeps it fresh replaces it within a minute, unless you delete its token.",
     )
@@ -240,13 +241,17 @@ async fn revoke_all(
         }
         revoked.push(record);
     }
+    let change = Change::LeafRevocation;
+    let confirmation =
+        if revoked.is_empty() { Confirmation::local(change) } else { Confirmation::wait(change, client).await };
     if output.format() == Format::Json {
         let entry = |record: &&IssuanceRecord| json!({ "SerialNumber": record.serial, "Identity": record.identity, "NotAfter": record.not_after });
-        output.json(&json!({ "Revoked": revoked.iter().map(entry).collect::<Vec<_>>() }))?;
+        output.json(&confirmation.added_to(json!({ "Revoked": revoked.iter().map(entry).collect::<Vec<_>>() })))?;
         return outcome;
     }
     let row = |record: &&IssuanceRecord| [record.serial.clone(), record.identity.clone(), record.not_after.clone()];
     output.table(["Revoked", "Identity", "Valid until"], revoked.iter().map(row))?;
+    confirmation.print(output)?;
     if found.len() == REVOKED_AT_ONCE_MAX && outcome.is_ok() {
         let text = format!(
             "{REVOKED_AT_ONCE_MAX} leaves are revoked, and there may be more: where so many are to go, revoke their issuers with `carrack ca \

@@ -46,6 +46,10 @@ pub struct FederationDatacenter {
     /// When it joined, or was first heard of.
     #[serde(default)]
     pub known_since: String,
+    /// When the last message from it arrived.
+    pub last_contact: Option<String>,
+    /// How long ago that was.
+    pub last_contact_seconds_ago: Option<u64>,
     /// Its unexpired issuers.
     pub issuers: Option<u64>,
     /// When the last of them ends.

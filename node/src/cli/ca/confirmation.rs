@@ -1,0 +1,133 @@
+//! Waits until the other datacenters have applied a halt or a revocation, and names those that have not.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    output::{Output, visible},
+};
+
+const ROUTE: &str = "/v1/carrack/federation/confirmation";
+
+/// A change that the primary replicates to every datacenter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Change {
+    Halt,
+    Unhalt,
+    Taint,
+    RootRevocation,
+    IssuerRevocation,
+    LeafRevocation,
+}
+
+impl Change {
+    const fn subject(self) -> &'static str {
+        match self {
+            Self::Halt | Self::Unhalt => "halt",
+            Self::Taint | Self::RootRevocation => "roots",
+            Self::IssuerRevocation => "issuers",
+            Self::LeafRevocation => "leaves",
+        }
+    }
+
+    /// What a datacenter does until it has applied the change.
+    const fn risk(self) -> &'static str {
+        match self {
+            Self::Halt => {
+                "may still be issuing certificates. To stop it now, run `carrack ca halt` on one of its servers"
+            }
+            Self::Unhalt => "may still be halted",
+            Self::Taint => "may not be renewing the certificates under the root yet",
+            Self::RootRevocation => "may still trust the root, and accept certificates under it",
+            Self::IssuerRevocation => {
+                "may still accept certificates of a revoked issuer, and issue more if the issuer is its own"
+            }
+            Self::LeafRevocation => "may still accept a revoked certificate",
+        }
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Datacenters {
+    unconfirmed: Vec<Unconfirmed>,
+    halted: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Unconfirmed {
+    name: String,
+    last_contact: Option<String>,
+}
+
+/// The result of the wait. The change itself has succeeded, so a failed wait is reported and does not fail the command.
+pub(crate) struct Confirmation {
+    change: Change,
+    datacenters: Result<Datacenters, CliError>,
+}
+
+impl Confirmation {
+    /// Waits a few seconds at most.
+    pub(crate) async fn wait(change: Change, client: &Client) -> Self {
+        let path = format!("{ROUTE}/{}", change.subject());
+        let datacenters = client.read(&path, &[]).await.and_then(|response| client.typed(&path, &response));
+        Self { change, datacenters }
+    }
+
+    /// The result for a change that concerns no other datacenter.
+    pub(crate) fn local(change: Change) -> Self {
+        Self { change, datacenters: Ok(Datacenters::default()) }
+    }
+
+    /// Where the change is known to be in effect.
+    pub(crate) fn scope(&self) -> &'static str {
+        match &self.datacenters {
+            Ok(datacenters) if datacenters.unconfirmed.is_empty() => "in every datacenter",
+            _ => "in the primary datacenter",
+        }
+    }
+
+    /// Adds `UnconfirmedDatacenters` to a JSON object: a list of names, or null if they are unknown.
+    pub(crate) fn added_to(&self, mut object: Value) -> Value {
+        let names =
+            self.datacenters.as_ref().ok().map(|all| all.unconfirmed.iter().map(|it| &it.name).collect::<Vec<_>>());
+        if let Some(fields) = object.as_object_mut() {
+            fields.insert("UnconfirmedDatacenters".into(), json!(names));
+        }
+        object
+    }
+
+    /// Prints one warning for each datacenter that has not confirmed.
+    pub(crate) fn print(&self, output: &mut Output<'_>) -> Result<(), CliError> {
+        let risk = self.change.risk();
+        let datacenters = match &self.datacenters {
+            Ok(datacenters) => datacenters,
+            Err(error) => {
+                let reason = match error {
+                    CliError::Refused { status: 404, .. } => "the server runs an older release".into(),
+                    error => error.to_string(),
+                };
+                let reason = visible(&reason);
+                return output.line(&format!(
+                    "Warning: cannot check the other datacenters ({reason}). An unreachable one {risk}."
+                ));
+            }
+        };
+        for Unconfirmed { name, last_contact } in &datacenters.unconfirmed {
+            let (name, contact) = (visible(name), visible(last_contact.as_deref().unwrap_or("never")));
+            output
+                .line(&format!("Warning: datacenter {name} has not confirmed (last contact: {contact}). It {risk}."))?;
+        }
+        if !datacenters.unconfirmed.is_empty() {
+            output.line("A datacenter applies the change as soon as it reaches the primary; `carrack federation list` shows its last contact.")?;
+        }
+        for name in datacenters.halted.iter().filter(|_| matches!(self.change, Change::Unhalt)) {
+            output
+                .line(&format!("Datacenter {} has its own halt: run `carrack ca unhalt` there too.", visible(name)))?;
+        }
+        Ok(())
+    }
+}
