@@ -1,0 +1,158 @@
+//! `carrack status` and the commands that act on every datacenter report what is really in effect.
+
+use carrack_tests::{
+    cluster::Cluster,
+    ports::free_address,
+    server::{Server, Start},
+    wait,
+    wan::Wan,
+};
+use serde_json::json;
+use std::time::Duration;
+
+fn two_datacenters(primary_size: usize, secondary_size: usize) -> (Wan, Cluster, Cluster) {
+    let wan = Wan::new(Duration::from_millis(5));
+    let primary = Cluster::form_primary(primary_size, &wan);
+    let secondary = Cluster::form_secondary(secondary_size, "dc2", &primary);
+    (wan, primary, secondary)
+}
+
+/// Waits until the server's problems contain `text`, or until they do not.
+#[track_caller]
+fn wait_for_problem(server: &Server, token: &str, text: &str, is_present: bool) {
+    wait::until(&format!("`{text}` to be {is_present} on {}", server.name), || {
+        let problems = server.status(token)?["Problems"].to_string();
+        wait::holds(problems.contains(text) == is_present, || problems.clone())
+    });
+}
+
+#[track_caller]
+fn wait_for_metric(server: &Server, line: &str) {
+    wait::until(line, || {
+        let metrics = server.client().send("GET", "/metrics", None)?.body;
+        wait::holds(metrics.lines().any(|found| found == line), || metrics.clone())
+    });
+}
+
+#[test]
+fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
+    let (_wan, primary, secondary) = two_datacenters(2, 2);
+    let token = &primary.token;
+    let status = wait::until("a status", || primary.any().status(token));
+    let root = status["Ca"]["ActiveRootId"].as_str().expect("an active root");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let out = directory.path().to_str().expect("a UTF-8 path");
+    primary.carrack(&["leaf", "get", "web", "--out", out]).expect_output();
+    primary.carrack(&["ca", "rotate", "--pause-before", "activate"]).expect_output();
+    wait_for_metric(primary.any(), "carrack_rotation_stalled 0");
+
+    let unknown = primary.carrack(&["ca", "revoke", "--server", "dc2/nobody"]);
+    assert!(unknown.errors.contains("no server `nobody` is known in datacenter dc2"), "{}", unknown.errors);
+    let revoked = primary.carrack(&["ca", "revoke", "--server", "dc2/b", "--format", "json"]).expect_json();
+    assert_eq!(revoked["NodeID"], 2);
+    let servers = || primary.servers.iter().chain(&secondary.servers[..1]);
+    for server in primary.servers.iter().chain(&secondary.servers) {
+        wait_for_problem(server, token, &format!("the compromised root {root}"), true);
+        wait_for_problem(server, token, "`carrack members remove 2` in datacenter dc2", true);
+        wait_for_problem(server, token, "paused although a server is compromised", true);
+        wait_for_metric(server, "carrack_active_root_compromised 1");
+        wait_for_metric(server, "carrack_rotation_stalled 1");
+    }
+
+    wait::until("the removal", || secondary.servers[0].carrack(token, &["members", "remove", "2"]).output_or_reason());
+    primary.carrack(&["ca", "resume"]).expect_output();
+    let revoke = format!("Remove it with `carrack ca revoke --root {root} --force`");
+    for server in servers() {
+        wait_for_problem(server, token, &revoke, true);
+        wait_for_metric(server, "carrack_active_root_compromised 0");
+    }
+    primary.carrack(&["ca", "revoke", "--root", root, "--force"]).expect_output();
+    for server in servers() {
+        wait_for_metric(server, "carrack_compromised_roots 0");
+        wait_for_problem(server, token, root, false);
+    }
+}
+
+#[test]
+fn a_halt_and_a_revocation_name_the_datacenter_that_has_not_confirmed() {
+    let (wan, primary, secondary) = two_datacenters(2, 1);
+    let token = &primary.token;
+    let revoke_leaf = |serial| ["leaf", "revoke", serial, "--until", "2099-01-01T00:00:00Z", "--format", "json"];
+    // Only one server of the primary receives the confirmation.
+    for server in &primary.servers {
+        for command in
+            [&["ca", "halt", "--format", "json"][..], &["ca", "unhalt", "--format", "json"], &revoke_leaf("01")]
+        {
+            wait::until("a confirmation", || {
+                let result = server.carrack(token, command).expect_json();
+                wait::holds(result["UnconfirmedDatacenters"] == json!([]), || result.to_string())
+            });
+            assert_eq!(secondary.any().status(token).expect("a status")["Halted"], command[1] == "halt");
+        }
+    }
+    for cluster in [&primary, &secondary] {
+        let listed = cluster.carrack(&["federation", "list", "--format", "json"]).expect_json();
+        assert!(listed[0]["LastContact"].is_string(), "{listed}");
+    }
+
+    wan.cut();
+    assert_eq!(primary.carrack(&revoke_leaf("02")).expect_json()["UnconfirmedDatacenters"], json!(["dc2"]));
+    let halted = primary.carrack(&["ca", "halt"]).expect_output();
+    assert!(halted.contains("datacenter dc2 has not confirmed") && !halted.contains("every datacenter"), "{halted}");
+}
+
+#[test]
+fn a_setting_that_differs_is_reported_in_both_datacenters_and_a_removed_datacenter_says_so() {
+    let (_wan, primary, mut secondary) = two_datacenters(1, 2);
+    let token = &primary.token;
+    let changed = secondary.server("b");
+    changed.stop();
+    changed.flags.extend(["--default-intention-policy", "allow", "--jwt-issuer", "https://b.example"].map(Into::into));
+    changed.start(Start::Again);
+    wait_for_problem(
+        primary.any(),
+        token,
+        "default_intention_policy differs between servers (`allow` on dc2/b; `deny` on a, dc2/a)",
+        true,
+    );
+    wait_for_metric(primary.any(), "carrack_mismatched_settings 1");
+    for server in &secondary.servers {
+        wait_for_problem(server, token, "(`allow` on b; `deny` on a, dc1/a)", true);
+        wait_for_problem(
+            server,
+            token,
+            "jwt.issuer differs between servers (not set on a; `https://b.example` on b)",
+            true,
+        );
+    }
+
+    primary.carrack(&["federation", "remove", "dc2"]).expect_output();
+    wait_for_metric(primary.any(), "carrack_mismatched_settings 0");
+    for server in &secondary.servers {
+        wait_for_problem(server, token, "carrack federation token --datacenter dc2", true);
+        wait_for_problem(server, token, "--server-address", false);
+    }
+}
+
+#[test]
+fn a_secondary_joins_through_external_addresses_and_keeps_them_after_a_restart() {
+    // Nothing listens at the addresses that the primary advertises.
+    let (grpc, wan) = (free_address().to_string(), free_address().to_string());
+    let primary = Cluster::form_with(1, &["--advertise-grpc", &grpc, "--advertise-wan", &wan]);
+    let (grpc, wan) = (primary.any().grpc.to_string(), primary.any().wan.to_string());
+    let create = ["federation", "token", "--datacenter", "dc2", "--format", "json"];
+    let external = ["--external-address", &grpc, "--external-wan-address", &wan];
+    let created = primary.carrack(&[&create[..], &external].concat()).expect_json();
+
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut secondary = Server::new("x", directory.path());
+    secondary.flags.push("--without-recovery".into());
+    secondary.start(Start::BootstrapSecondary(created["Token"].as_str().expect("a token")));
+    secondary.wait_until_ready();
+    wait::until("the management token", || secondary.status(&primary.token));
+    secondary.stop();
+    primary.carrack(&["ca", "halt"]).expect_output();
+    secondary.flags.clear();
+    secondary.start(Start::Again);
+    wait_for_problem(&secondary, &primary.token, "issuing is halted", true);
+}
