@@ -78,9 +78,30 @@ pub fn span(span: Duration) -> String {
     if written.is_empty() { "0s".into() } else { written }
 }
 
+/// A duration for messages, truncated to its two largest units: `150ms`, `1m30s`, `2h`, `800d 2h`.
+pub fn readable(duration: Duration) -> String {
+    const HOUR: u64 = 3600;
+    const DAY: u64 = 24 * HOUR;
+    match duration.as_secs() {
+        0 if !duration.is_zero() => format!("{}ms", duration.as_millis()),
+        0..HOUR => span(duration),
+        seconds @ HOUR..DAY => span(Duration::from_secs(seconds - seconds % 60)),
+        seconds if seconds % DAY < HOUR => format!("{}d", seconds / DAY),
+        seconds => format!("{}d {}h", seconds / DAY, seconds % DAY / HOUR),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_readable_duration_has_at_most_two_units() {
+        assert_eq!(readable(Duration::from_millis(150)), "150ms");
+        for (text, seconds) in [("0s", 0), ("1m30s", 90), ("2h1m", 7261), ("1d", 86_461), ("800d 2h", 69_127_201)] {
+            assert_eq!(readable(Duration::from_secs(seconds)), text);
+        }
+    }
 
     #[test]
     fn a_span_is_written_as_it_is_typed() {

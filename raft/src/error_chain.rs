@@ -1,18 +1,115 @@
 //! An error as text for logs, status and answers, wherever there is room for one line.
 
+use std::{error::Error, io};
+
+use carrack_authority::{error_text::variant_words, time::Timestamp};
+use rustls::{AlertDescription, CertificateError};
+use tonic::Status;
+
 /// An error with everything that it was caused by, on one line. A cause that the error has said already is not repeated.
-pub fn chain_of(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.ends_with(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
+///
+/// Only the causes can be inspected by type. Use [`describe`] if the error itself may come from tonic or rustls.
+pub fn chain_of(error: &dyn Error) -> String {
+    with_causes(error.to_string(), error.source())
+}
+
+/// Like [`chain_of`], and also translates the error itself.
+pub fn describe(error: &(dyn Error + 'static)) -> String {
+    with_causes(message_of(error), error.source())
+}
+
+fn with_causes(mut text: String, source: Option<&(dyn Error + 'static)>) -> String {
+    for cause in std::iter::successors(source, |&cause| cause.source()) {
+        let (raw, message) = (cause.to_string(), message_of(cause));
+        if raw != message {
+            // The outer error may have included the cause in its own text.
+            text = text.replace(&raw, &message);
         }
-        source = cause.source();
+        if !text.ends_with(&message) {
+            text.push_str(": ");
+            text.push_str(&message);
+        }
     }
     text
+}
+
+/// The message of one error without its causes. The `Display` of tonic and rustls errors contains `Debug` output.
+pub fn message_of(error: &(dyn Error + 'static)) -> String {
+    if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        return message_of(inner);
+    }
+    if let Some(status) = error.downcast_ref::<Status>() {
+        // tonic copies the text of the source into the message.
+        let is_useful = status.source().is_none() && !status.message().is_empty();
+        return if is_useful { status.message().into() } else { "the request failed".into() };
+    }
+    error.downcast_ref().map_or_else(|| error.to_string(), tls_message)
+}
+
+/// The first error of type `E` among `error` and its causes.
+pub fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
+    let next = |&error: &&'a (dyn Error + 'static)| match error.downcast_ref::<io::Error>() {
+        // `io::Error::source` skips the error that it wraps.
+        Some(error) => error.get_ref().map(|inner| inner as &(dyn Error + 'static)),
+        None => error.source(),
+    };
+    std::iter::successors(Some(error), next).find_map(|error| error.downcast_ref())
+}
+
+fn tls_message(error: &rustls::Error) -> String {
+    use rustls::Error as Tls;
+    match error {
+        Tls::Other(other) | Tls::InvalidCertificate(CertificateError::Other(other)) => {
+            let text = other.0.to_string();
+            // webpki's errors print their variant name; those of our verifiers are sentences.
+            if text == format!("{:?}", other.0) { invalid(&variant_words(&other.0)) } else { text }
+        }
+        Tls::InvalidCertificate(error) => invalid(&certificate_message(error)),
+        Tls::AlertReceived(alert) => alert_message(*alert),
+        Tls::InvalidMessage(_) => "received corrupt message: the peer may not use TLS on this port".into(),
+        Tls::InappropriateMessage { .. } | Tls::InappropriateHandshakeMessage { .. } => {
+            "the peer sent an unexpected TLS message".into()
+        }
+        Tls::PeerIncompatible(why) => format!("the peer's TLS settings are incompatible: {}", variant_words(why)),
+        Tls::PeerMisbehaved(why) => format!("the peer violated the TLS protocol: {}", variant_words(why)),
+        Tls::InconsistentKeys(_) => "the private key does not match the certificate".into(),
+        other => other.to_string(),
+    }
+}
+
+fn invalid(reason: &str) -> String {
+    format!("invalid peer certificate: {reason}")
+}
+
+fn certificate_message(error: &CertificateError) -> String {
+    let at = |time: &rustls::pki_types::UnixTime| Timestamp::from_seconds(time.as_secs());
+    match error {
+        CertificateError::UnknownIssuer => "it is signed by an unknown CA".into(),
+        CertificateError::ExpiredContext { time, not_after } => {
+            format!("it expired at {}, and this host's clock shows {}", at(not_after), at(time))
+        }
+        CertificateError::NotValidYetContext { time, not_before } => {
+            format!("it is not valid yet: it starts at {}, and this host's clock shows {}", at(not_before), at(time))
+        }
+        CertificateError::NotValidForNameContext { expected, .. } => {
+            format!("it is not valid for the name {}", expected.to_str())
+        }
+        other => variant_words(other),
+    }
+}
+
+fn alert_message(alert: AlertDescription) -> String {
+    match alert {
+        AlertDescription::UnknownCA => "the peer does not trust the CA of this host's certificate".into(),
+        AlertDescription::CertificateExpired => {
+            "this host's certificate has expired by the peer's clock; compare the clocks of both hosts".into()
+        }
+        AlertDescription::CertificateRequired => "the peer requires a client certificate".into(),
+        AlertDescription::CertificateUnknown | AlertDescription::BadCertificate => {
+            "the peer rejected this host's certificate; the peer's log has the reason".into()
+        }
+        other => format!("the peer aborted the TLS connection: {}", variant_words(&other)),
+    }
 }
 
 #[cfg(test)]
@@ -22,6 +119,29 @@ mod tests {
     #[derive(Debug, thiserror::Error)]
     #[error("{0}")]
     struct Says(&'static str, #[source] Option<Box<Says>>);
+
+    #[test]
+    fn errors_of_tonic_and_rustls_show_no_debug_text() {
+        let unknown = || io::Error::other(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer));
+        let expected = "invalid peer certificate: it is signed by an unknown CA";
+        assert_eq!(describe(&unknown()), expected);
+        let status = Status::from_error(Box::new(unknown()));
+        assert_eq!(describe(&status), format!("the request failed: {expected}"));
+        assert!(find_cause::<rustls::Error>(&status).is_some());
+        assert_eq!(describe(&Status::unavailable("no leader")), "no leader");
+
+        let refusal = rustls::OtherError(std::sync::Arc::new(Says("it was removed", None)));
+        assert_eq!(describe(&rustls::Error::InvalidCertificate(CertificateError::Other(refusal))), "it was removed");
+    }
+
+    #[test]
+    fn a_cause_that_the_outer_error_quotes_is_translated_there() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("no connection: {0}")]
+        struct Quotes(#[source] rustls::Error);
+        let error = Quotes(rustls::Error::AlertReceived(AlertDescription::CertificateRequired));
+        assert_eq!(chain_of(&error), "no connection: the peer requires a client certificate");
+    }
 
     #[test]
     fn causes_follow_and_what_was_said_already_is_not_repeated() {

@@ -75,8 +75,8 @@ pub enum ChainError {
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// No path to an anchor.
-    #[error("the certificate does not lead to a trusted root: {0}")]
-    Untrusted(#[from] webpki::Error),
+    #[error("the certificate does not lead to a trusted root: {}", crate::error_text::path_error(.0))]
+    Untrusted(webpki::Error),
     /// A certificate is used for what it is not made for.
     #[error("the certificate of the key {key} is refused: {reason}")]
     Unsuited {
@@ -106,6 +106,13 @@ pub enum ChainError {
     /// The URI is none of this CA's identities.
     #[error("the name in the certificate is refused: {0}")]
     Name(#[from] SpiffeError),
+}
+
+/// Not derived: as a source, the error would be printed a second time, as a variant name.
+impl From<webpki::Error> for ChainError {
+    fn from(error: webpki::Error) -> Self {
+        Self::Untrusted(error)
+    }
 }
 
 fn unsuited(facts: &CertificateFacts, reason: &'static str) -> ChainError {

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use carrack_authority::time::readable;
 use carrack_host::{config::Config, data_directory::DataDirectory, log};
 use carrack_roles::server::{ServerPorts, context::Context};
 use futures::future::BoxFuture;
@@ -75,7 +76,7 @@ impl Server {
 
 async fn end(what: &str, mut tasks: JoinSet<()>, within: Duration) {
     if tokio::time::timeout(within, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-        log::warn!("{what} did not end within {} s and are cut off", within.as_secs());
+        log::warn!("{what} did not end within {} and are cut off", readable(within));
         tasks.shutdown().await;
     }
 }

@@ -1,6 +1,8 @@
 //! `tracing`'s macros for the crates below `node/`. Operators filter log lines by targets such as `carrack::tls::acceptor`, so a target does not
 //! say which crate has the module.
 
+/// Logs an optional field without `Some(..)`: `field = value.map(log::display)`.
+pub use tracing::field::display;
 #[doc(hidden)]
 pub use tracing::{Level, event};
 

@@ -2,13 +2,15 @@
 
 use std::{error::Error, io, path::PathBuf};
 
+use carrack_api::http::error::HttpError;
 use carrack_assembly::{AgentStartError, StartError};
 use carrack_host::{
     config::ConfigError,
+    data_directory::DataDirectoryError,
     keys::secret::KeyError,
     terminal_text::{multi_line, single_line, with_indentation},
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::{chain_of, find_cause, message_of};
 use carrack_roles::proxy::ProxyError;
 
 use super::dev::DevError;
@@ -195,9 +197,15 @@ impl CliError {
         Some(match self {
             Self::Usage { next, .. } | Self::Absent { next, .. } => next.clone(),
             Self::Config(_) => "correct the settings above; `carrack config validate` checks them without a start".into(),
-            Self::Unreachable { source, .. } if chain_of(source).contains("UnknownIssuer") => {
-                "a server answers, but its certificate is not of the CA in that file: give its `server-ca.pem`, not the roots of the mesh".into()
-            }
+            Self::Server(error) => match &**error {
+                StartError::Data(DataDirectoryError::Io { source, .. }) => storage_advice(source)?.into(),
+                StartError::Keys { .. } | StartError::Open(_) | StartError::Own(_) => storage_advice(find_cause(&**error)?)?.into(),
+                _ => return None,
+            },
+            Self::Agent(error) => match &**error {
+                AgentStartError::Directory(_) | AgentStartError::Join(_) => storage_advice(find_cause(&**error)?)?.into(),
+                _ => return None,
+            },
             Self::Unreachable { source, .. } if speaks_otherwise(&chain_of(source)) => {
                 "something answers there, but with TLS where the address has none, or the other way round: write https:// for port 8501, and \
                  http:// for port 8500"
@@ -206,11 +214,10 @@ impl CliError {
             Self::Unreachable { source, .. } if chain_of(source).contains("failed to parse header value") => {
                 "the token has a character that no token has, such as a line break: give it without".into()
             }
-            Self::Unreachable { .. } => {
-                "is a server running there? Name another one with --http-addr or CARRACK_HTTP_ADDR; for https, trust its \
-                 CA with --cacert or CARRACK_CACERT"
-                    .into()
-            }
+            Self::Unreachable { source, .. } => match find_cause(source) {
+                Some(rustls::Error::InvalidCertificate(error)) => certificate_advice(error).into(),
+                _ => "is a server running there? Name another one with --http-addr or CARRACK_HTTP_ADDR".into(),
+            },
             // What an agent says of a server's route.
             Self::Refused { status: 404, text, .. } if text.contains("not a recognized HTTP API endpoint") => {
                 "is it an agent? Give the address of a server with --http-addr or CARRACK_HTTP_ADDR".into()
@@ -246,6 +253,10 @@ impl CliError {
                 "show another token with --bearer-token-file".into()
             }
             Self::Refused { text, .. } if text.starts_with("issuing is halted") => "`carrack ca status` says where it is halted".into(),
+            // Consul's fixed text. Other 5xx responses state their own remedy.
+            Self::Refused { text, .. } if *text == HttpError::NoLeader.to_string() => {
+                "a majority of the servers must run and reach each other; `carrack status` shows which do not".into()
+            }
             Self::Refused { status, .. } => next_after(*status)?.into(),
             Self::NotUnderstood { .. } => "is that a carrack server, and of this version?".into(),
             Self::BrokenChain { .. } => "keep this output: a server rewrote its log, or answers were changed on the way".into(),
@@ -270,9 +281,45 @@ impl CliError {
         };
         let mut text = format!("{kind}: {}\n", sanitize(&redact(&self.to_string())));
         let causes = std::iter::successors(self.source(), |&error| error.source());
-        let details = causes.map(|cause| ("because", cause.to_string())).chain(self.next().map(|next| ("next", next)));
+        let details = causes.map(|cause| ("because", message_of(cause))).chain(self.next().map(|next| ("next", next)));
         text.extend(details.map(|(label, detail)| format!("  {label}: {}\n", single_line(&redact(&detail)))));
         text
+    }
+}
+
+/// The remedy for a failed read or write in the data directory.
+fn storage_advice(error: &io::Error) -> Option<&'static str> {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => Some(
+            "run carrack as the user that owns the data directory, give this user the directory and its contents (`chown -R`), or choose \
+             another one with --data-dir",
+        ),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            Some("the disk is full: free some space or enlarge the volume, and delete nothing in the data directory")
+        }
+        io::ErrorKind::ReadOnlyFilesystem => {
+            Some("mount the volume writable, or choose another directory with --data-dir")
+        }
+        _ => None,
+    }
+}
+
+/// The remedy for a rejected HTTPS certificate.
+fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
+    use rustls::CertificateError as Invalid;
+    match error {
+        Invalid::Expired
+        | Invalid::ExpiredContext { .. }
+        | Invalid::NotValidYet
+        | Invalid::NotValidYetContext { .. } => {
+            "compare this host's clock with the server's, and correct the one that is wrong"
+        }
+        Invalid::NotValidForName | Invalid::NotValidForNameContext { .. } => {
+            "connect with the server's advertised address or its node name"
+        }
+        _ => {
+            "a server answers, but its certificate is not of the CA in that file: give its `server-ca.pem`, not the roots of the mesh"
+        }
     }
 }
 
@@ -294,7 +341,6 @@ fn next_after(status: u16) -> Option<&'static str> {
         404 => Some("check the name; the `list` commands show what exists"),
         429 => Some("the server limits requests: try again later"),
         501 => Some("this server cannot do that yet"),
-        500..=599 => Some("`carrack status` shows whether the servers have a leader; then try again"),
         _ => None,
     }
 }
@@ -344,7 +390,7 @@ mod tests {
                 "the auth method `k8s` cannot ask the Kubernetes API server: it is off",
                 "must reach the platform",
             ),
-            (login, 503, "No cluster leader", "`carrack status` shows"),
+            (login, 503, "No cluster leader", "a majority of the servers"),
             ("GET /v1/carrack/status", 503, "No cluster leader", "ask another server"),
             (
                 "GET /v1/carrack/status",
@@ -361,6 +407,28 @@ mod tests {
         ] {
             let next = next(request, status, text);
             assert!(next.contains(advice), "{text}: {next}");
+        }
+    }
+
+    #[test]
+    fn only_a_missing_leader_gets_advice_about_the_leader() {
+        let text = "too few servers have free space".into();
+        let refused = CliError::Refused { address: "a".into(), request: "PUT /v1/acl/token".into(), status: 503, text };
+        assert_eq!(refused.next(), None);
+    }
+
+    #[test]
+    fn each_storage_failure_has_its_own_advice() {
+        for (kind, advice) in [
+            (io::ErrorKind::PermissionDenied, "chown -R"),
+            (io::ErrorKind::StorageFull, "the disk is full"),
+            (io::ErrorKind::ReadOnlyFilesystem, "mount the volume writable"),
+        ] {
+            let failure = || DataDirectoryError::Io { what: "write", path: "data".into(), source: kind.into() };
+            let agent = AgentStartError::Directory(failure().into());
+            for error in [CliError::from(StartError::Data(failure())), agent.into()] {
+                assert!(error.report().contains(advice), "{}", error.report());
+            }
         }
     }
 

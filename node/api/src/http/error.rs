@@ -67,7 +67,7 @@ pub enum HttpError {
         allowed: String,
     },
     /// The body came too slowly.
-    #[error("the body did not arrive within {0:?}")]
+    #[error("the body did not arrive within {}", carrack_authority::time::readable(*.0))]
     BodyTimeout(Duration),
     /// Somebody was faster, or what is there forbids it.
     #[error("{0}")]

@@ -14,6 +14,7 @@ use super::{
     client::{any_name, timed_out},
     clock::TlsClock,
     config::{Alpn, client, mutual_client},
+    error::explain,
     identity::ServerIdentity,
     peer::{Acceptance, PeerRefusal, VerifiedServer},
     rule::{PeerRule, PeerSide, Verifier},
@@ -52,7 +53,7 @@ impl AnyServerDialer {
     pub async fn dial(&self, address: &str) -> io::Result<(BoxedStream, ServerId)> {
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
         let connecting = self.connector.connect(any_name(), stream);
-        let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)??;
+        let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(explain)?;
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let verified = self.rule.verify(presented, self.clock.now(), PeerSide::Server);
         let server = verified.map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))?;
@@ -64,7 +65,8 @@ impl AnyServerDialer {
 pub async fn who_answers(network: &dyn Network, clock: &TlsClock, address: &str) -> io::Result<ServerId> {
     let connector = TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(AnyName)), clock, Alpn::Http2, None)));
     let stream = timeout(CONNECT_TIMEOUT, network.connect(address)).await.map_err(timed_out)??;
-    let stream = timeout(HANDSHAKE_TIMEOUT, connector.connect(any_name(), stream)).await.map_err(timed_out)??;
+    let stream =
+        timeout(HANDSHAKE_TIMEOUT, connector.connect(any_name(), stream)).await.map_err(timed_out)?.map_err(explain)?;
     let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let named = read_server(presented, PeerSide::Server);
     named.map(|(_, id)| id).map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))

@@ -22,6 +22,7 @@ use super::{
     CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT,
     clock::TlsClock,
     config::client,
+    error::explain,
     identity::ServerIdentity,
     peer::{PeerRefusal, VerifiedServer},
     rule::{PeerRule, PeerSide, Verifier},
@@ -149,11 +150,7 @@ impl ClientDialer {
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
         let connecting = self.connector.connect(any_name(), stream);
         let connected = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?;
-        // rustls wraps a refusal so that it prints as code and not as the sentence that it is.
-        connected.map_err(|error| match PeerRefusal::inside(&error) {
-            Some(refusal) => io::Error::new(error.kind(), refusal.clone()),
-            None => error,
-        })
+        connected.map_err(explain)
     }
 
     /// The certificates that the server of a connection has presented, its own first.

@@ -12,6 +12,7 @@ use super::{
     client::{any_name, timed_out},
     clock::TlsClock,
     config::mutual_client,
+    error::explain,
     guarded::{Guarded, PeerConnection},
     identity::ServerIdentity,
     peer::PeerRefusal,
@@ -84,7 +85,7 @@ impl MutualDialing {
         let stream = timeout(within, connecting).await.map_err(timed_out)??;
         let config = mutual_client(self.identity.clone(), rule.clone(), &self.clock);
         let handshake = TlsConnector::from(config).connect(any_name(), stream);
-        let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)??;
+        let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(explain)?;
         let peer = PeerConnection::of(stream.get_ref().1, rule, PeerSide::Server, &self.clock)?;
         if let Some(not_after) = peer.server.expired_at(self.clock.now()) {
             warn!(server = %peer.server.id, %not_after, "a peer's certificate has expired; it was accepted as the recorded one or a newer one");

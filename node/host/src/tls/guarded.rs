@@ -17,6 +17,7 @@ use tokio::{
 
 use super::{
     clock::TlsClock,
+    error::explain,
     peer::{Acceptance, PeerRefusal, VerifiedServer},
     rule::{LiveRule, PeerSide},
     tap::Tap,
@@ -39,6 +40,10 @@ impl<S> Guarded<S> {
     /// The stream inside.
     pub fn inner(&self) -> &S {
         &self.inner
+    }
+
+    pub(super) fn inner_mut(&mut self) -> &mut S {
+        &mut self.inner
     }
 
     /// Shows the first `sent` bytes of what was to be sent.
@@ -71,7 +76,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
         if let Poll::Ready(error) = self.poll_end(context) {
             return Poll::Ready(Err(error));
         }
-        Pin::new(&mut self.inner).poll_read(context, buffer)
+        Pin::new(&mut self.inner).poll_read(context, buffer).map_err(explain)
     }
 }
 

@@ -12,6 +12,7 @@ mod config;
 pub mod connection;
 mod counted;
 pub mod dialer;
+pub mod error;
 pub mod foreign;
 pub mod guarded;
 pub mod identity;

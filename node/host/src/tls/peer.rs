@@ -95,7 +95,10 @@ pub enum PeerRefusal {
         reason: String,
     },
     /// No presented certificate is the pinned root.
-    #[error("none of the presented certificates is the pinned server CA root")]
+    #[error(
+        "none of the presented certificates is the pinned server CA root: the server belongs to a different cluster than the token, or its \
+         server CA was replaced; check the address, or create a new token"
+    )]
     NotPinned,
     /// The certificate cannot be read.
     #[error("the certificate cannot be read")]
@@ -107,7 +110,10 @@ pub enum PeerRefusal {
         names: String,
     },
     /// A server of another cluster.
-    #[error("the peer is a server of cluster {found}, expected is {expected}")]
+    #[error(
+        "the peer is a server of a different cluster ({found}, expected {expected}); check the address, and whether that datacenter was \
+         bootstrapped again"
+    )]
     OtherCluster {
         /// Its cluster.
         found: Uuid,
@@ -146,7 +152,8 @@ pub enum PeerRefusal {
     },
     /// The certificate has expired, its key is not the recorded one, and it is no newer than that one's.
     #[error(
-        "the certificate of server {node} expired at {not_after}; its key is not the one recorded for it, nor is it a newer certificate"
+        "the certificate of server {node} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise run \
+         `carrack status` on that server"
     )]
     Expired {
         /// Its id.
@@ -196,7 +203,8 @@ pub enum PeerRefusal {
     },
     /// The certificate does not chain to the server CA of the datacenter that it names, or is not for this use.
     #[error(
-        "the peer says that it is a server of datacenter {datacenter}, but its certificate does not verify against that datacenter's server CA: {reason}"
+        "the peer says that it is a server of datacenter {datacenter}, but its certificate does not verify against that datacenter's server CA: {reason}; \
+         if its server CA was replaced after it expired, the datacenters must be federated again (docs/servers.md)"
     )]
     ChainElsewhere {
         /// The datacenter that it names.
@@ -206,7 +214,8 @@ pub enum PeerRefusal {
     },
     /// The certificate of another datacenter's server has expired.
     #[error(
-        "the certificate of {server} expired at {not_after}: its own datacenter must renew it, see `carrack status` there"
+        "the certificate of {server} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise its own \
+         datacenter must renew it, see `carrack status` there"
     )]
     ExpiredElsewhere {
         /// Who it is.
@@ -259,14 +268,24 @@ impl PeerRefusal {
             return Some(refusal);
         }
         match inner.downcast_ref::<rustls::Error>()? {
-            rustls::Error::InvalidCertificate(rustls::CertificateError::Other(other)) => other.0.downcast_ref(),
+            rustls::Error::InvalidCertificate(rustls::CertificateError::Other(other)) | rustls::Error::Other(other) => {
+                other.0.downcast_ref()
+            }
             _ => None,
         }
     }
 }
 
+/// The variant selects the TLS alert, which is all that the peer learns. A datacenter outside the federation receives
+/// `handshake_failure`; every other refused peer receives `certificate_unknown`.
 impl From<PeerRefusal> for rustls::Error {
     fn from(refusal: PeerRefusal) -> Self {
-        Self::InvalidCertificate(rustls::CertificateError::Other(rustls::OtherError(Arc::new(refusal))))
+        let is_outside = matches!(refusal, PeerRefusal::UnknownDatacenter { .. } | PeerRefusal::OtherClusterOf { .. });
+        let refusal = rustls::OtherError(Arc::new(refusal));
+        if is_outside {
+            Self::Other(refusal)
+        } else {
+            Self::InvalidCertificate(rustls::CertificateError::Other(refusal))
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! Verifies servers: of this cluster by each other, and any by clients. What both share with the rule of other
 //! datacenters is here too: the path to an anchor, and the one server that a certificate names.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use carrack_authority::{
+    error_text::path_error,
     id::NodeId,
     time::Timestamp,
     x509::{CertificateFacts, ServerId, server::cluster_trust_domain},
@@ -125,7 +126,7 @@ pub(super) fn verify_chain(
         return Err(PeerRefusal::ChainTooLong { count: presented.len(), count_max: CHAIN_LENGTH_MAX });
     }
     let (first, others) = presented.split_first().ok_or_else(|| bad_chain("no certificate was presented"))?;
-    let certificate = EndEntityCert::try_from(first).map_err(bad_chain)?;
+    let certificate = EndEntityCert::try_from(first).map_err(|error| bad_chain(&path_error(&error)))?;
     let verify_at = |time| {
         let algorithms = signature_algorithms().all;
         certificate.verify_for_usage(algorithms, anchors, others, time, side.usage(), None, None).map(drop)
@@ -141,15 +142,15 @@ pub(super) fn verify_chain(
     match verified {
         Ok(()) => Ok(ChainVerdict::Valid),
         Err(webpki::Error::CertExpired { not_after, .. }) => {
-            verify_at(not_after).map_err(bad_chain)?;
+            verify_at(not_after).map_err(|error| bad_chain(&path_error(&error)))?;
             Ok(ChainVerdict::ExpiredAt(timestamp(not_after)))
         }
-        Err(error) => Err(bad_chain(error)),
+        Err(error) => Err(bad_chain(&path_error(&error))),
     }
 }
 
-fn bad_chain(reason: impl fmt::Debug) -> PeerRefusal {
-    PeerRefusal::Chain { reason: format!("{reason:?}") }
+fn bad_chain(reason: &str) -> PeerRefusal {
+    PeerRefusal::Chain { reason: reason.into() }
 }
 
 /// The one server that the first certificate names, by exactly one URI.
@@ -160,7 +161,7 @@ pub(super) fn read_server(
     let first = presented.first().ok_or_else(|| bad_chain("no certificate was presented"))?;
     let facts = CertificateFacts::read(first).map_err(PeerRefusal::Unreadable)?;
     if !facts.purposes.contains(&side.purpose()) {
-        return Err(bad_chain(format_args!("the certificate is not for {}", side.purpose())));
+        return Err(bad_chain(&format!("the certificate is not for {}", side.purpose())));
     }
     let id = match facts.uris.as_slice() {
         [uri] => uri.parse().ok(),
@@ -185,6 +186,12 @@ pub(super) fn verify_for_client(
     // Only the roots of the server's own cluster vouch for it: a client may know several clusters.
     let anchors: Vec<TrustAnchor<'_>> =
         anchors.iter().filter(|(_, root)| is_root_of(root, &id.cluster)).map(|(anchor, _)| anchor.clone()).collect();
+    if anchors.is_empty() {
+        return Err(bad_chain(&format!(
+            "the server belongs to a different cluster ({}); check the address",
+            id.cluster
+        )));
+    }
     match verify_chain(presented, &anchors, now, PeerSide::Server)? {
         ChainVerdict::Valid => {
             Ok(VerifiedServer { id, acceptance: Acceptance::Certificate { not_after: facts.not_after } })

@@ -4,10 +4,11 @@ use std::{io, sync::Arc};
 
 use carrack_authority::spiffe::Name;
 use carrack_raft::ports::BoxedStream;
+use tokio::{io::AsyncBufReadExt, time::timeout};
 
 use super::{
-    clock::TlsClock, dialer::MutualDialing, identity::ServerIdentity, tap::Taps, wan_trust::WanTrust,
-    wan_verifier::WanVerifier,
+    HANDSHAKE_TIMEOUT, client::timed_out, clock::TlsClock, dialer::MutualDialing, error::explain_wan_rejection,
+    identity::ServerIdentity, tap::Taps, wan_trust::WanTrust, wan_verifier::WanVerifier,
 };
 use crate::{
     network::Network,
@@ -39,6 +40,17 @@ impl WanDialer {
     pub async fn connect(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
         let rule = WanVerifier::new(self.trust.clone(), Some(datacenter.clone()));
         Ok(Box::new(self.dialing.connect(Arc::new(rule), address).await?))
+    }
+
+    /// Like [`Self::connect`], and waits for the server's first bytes, which an HTTP/2 server sends unprompted. In TLS 1.3 a client
+    /// learns only after its handshake that the server rejects its certificate. The error then holds a
+    /// [`TlsFailure`](super::error::TlsFailure).
+    pub async fn connect_confirmed(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
+        let rule = WanVerifier::new(self.trust.clone(), Some(datacenter.clone()));
+        let mut stream = self.dialing.connect(Arc::new(rule), address).await?;
+        let first_bytes = timeout(HANDSHAKE_TIMEOUT, stream.inner_mut().fill_buf()).await.map_err(timed_out)?;
+        first_bytes.map_err(explain_wan_rejection)?;
+        Ok(Box::new(stream))
     }
 }
 

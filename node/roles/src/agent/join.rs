@@ -45,6 +45,12 @@ pub enum AgentJoinError {
         /// Each with what happened.
         tried: String,
     },
+    /// A server was reachable, and its certificate was rejected.
+    #[error("no server could be verified: {tried}")]
+    Untrusted {
+        /// Each server and what happened.
+        tried: String,
+    },
     /// A server answered what cannot be.
     #[error("the server {address} answered the join with a wrong {what}")]
     BadAnswer {
@@ -66,6 +72,7 @@ impl From<FirstContactError> for AgentJoinError {
         match error {
             FirstContactError::Refused { address, reason } => Self::Refused { address, reason },
             FirstContactError::Unreachable { tried } => Self::Unreachable { tried },
+            FirstContactError::Untrusted { tried } => Self::Untrusted { tried },
         }
     }
 }

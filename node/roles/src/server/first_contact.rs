@@ -9,9 +9,13 @@ use carrack_host::{
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
+        peer::PeerRefusal,
     },
 };
-use carrack_raft::{error_chain::chain_of, ports::BoxedStream};
+use carrack_raft::{
+    error_chain::{chain_of, find_cause},
+    ports::BoxedStream,
+};
 use tonic::{Code, Status, transport::Channel};
 
 use super::grpc_client::{connect, reason};
@@ -33,6 +37,8 @@ pub(crate) enum FirstContactError {
     Refused { address: String, reason: String },
     /// None could be asked; each address with what happened.
     Unreachable { tried: String },
+    /// A server was reachable, and its certificate was rejected. `tried` includes the remedy.
+    Untrusted { tried: String },
 }
 
 impl FirstContact<'_> {
@@ -41,11 +47,15 @@ impl FirstContact<'_> {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let mut tried = Vec::new();
+        let (mut tried, mut is_untrusted) = (Vec::new(), false);
         for address in self.addresses {
             let answer = match self.channel(address).await {
                 Ok(channel) => call(channel).await,
-                Err(error) => Err(Status::unavailable(chain_of(&error))),
+                Err(error) => {
+                    let refusal = find_cause::<PeerRefusal>(&error);
+                    is_untrusted |= refusal.is_some();
+                    Err(Status::unavailable(refusal.map_or_else(|| chain_of(&error), ToString::to_string)))
+                }
             };
             let address = address.clone();
             match answer {
@@ -56,7 +66,12 @@ impl FirstContact<'_> {
                 Err(status) => tried.push(format!("{address}: {}", reason(&status))),
             }
         }
-        Err(FirstContactError::Unreachable { tried: tried.join("; ") })
+        let tried = tried.join("; ");
+        Err(if is_untrusted {
+            FirstContactError::Untrusted { tried }
+        } else {
+            FirstContactError::Unreachable { tried }
+        })
     }
 
     async fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {

@@ -2,7 +2,8 @@
 
 use std::{io, time::Duration};
 
-use carrack_raft::{error_chain::chain_of, ports::BoxedStream};
+use carrack_authority::time::readable;
+use carrack_raft::{error_chain::describe, ports::BoxedStream};
 use futures::{TryFutureExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
@@ -44,13 +45,13 @@ where
     request.set_timeout(duration);
     match timeout(duration, call(request)).await {
         Ok(answered) => answered.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {} s", duration.as_secs()))),
+        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {}", readable(duration)))),
     }
 }
 
 /// Why a request failed, for people. A failure of the connection is the status's source: the status itself only repeats it.
 pub fn reason(status: &Status) -> String {
-    std::error::Error::source(status).map_or_else(|| status.message().into(), chain_of)
+    std::error::Error::source(status).map_or_else(|| status.message().into(), describe)
 }
 
 #[cfg(test)]
@@ -64,7 +65,7 @@ mod tests {
             std::future::pending::<Result<Response<()>, Status>>()
         };
         let ended = within(Duration::from_secs(7), (), never).await.unwrap_err();
-        assert_eq!((ended.code(), ended.message()), (tonic::Code::DeadlineExceeded, "no answer within 7 s"));
+        assert_eq!((ended.code(), ended.message()), (tonic::Code::DeadlineExceeded, "no answer within 7s"));
         let answered =
             within(Duration::from_secs(7), 3, |request| async move { Ok(Response::new(request.into_inner() + 1)) });
         assert_eq!(answered.await.unwrap(), 4);

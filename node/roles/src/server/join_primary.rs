@@ -70,9 +70,15 @@ pub enum JoinPrimaryError {
     },
     /// No server of the token could be asked.
     #[error(
-        "no server of the federation token could be asked ({tried}); check that the primary runs and that its gRPC port is reachable from here, then repeat the same command"
+        "no server of the federation token could be asked ({tried}); check that the primary runs and that its gRPC port is reachable from here, then repeat the same command; if the primary is behind NAT, add `--server-address` with its external address"
     )]
     Unreachable {
+        /// Each server and what happened.
+        tried: String,
+    },
+    /// A server was reachable, and its certificate was rejected.
+    #[error("no server of the primary could be verified: {tried}")]
+    Untrusted {
         /// Each server and what happened.
         tried: String,
     },
@@ -91,6 +97,7 @@ impl From<FirstContactError> for JoinPrimaryError {
         match error {
             FirstContactError::Refused { address, reason } => Self::Refused { address, reason },
             FirstContactError::Unreachable { tried } => Self::Unreachable { tried },
+            FirstContactError::Untrusted { tried } => Self::Untrusted { tried },
         }
     }
 }

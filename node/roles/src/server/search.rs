@@ -13,7 +13,7 @@ use carrack_authority::{
     id::{Digest, NodeId},
     member::Addresses,
     spiffe::Name,
-    time::Timestamp,
+    time::{Timestamp, readable},
     x509::ServerId,
 };
 use carrack_host::{config::HostPort, data_directory::NodeIdentity, tls::any_server::AnyServerDialer};
@@ -95,7 +95,7 @@ impl Search {
         let addresses: BTreeSet<String> = addresses.filter(|address| *address != self.addresses.grpc).collect();
         let asking = addresses.into_iter().map(|address| async move {
             let told = timeout(ANSWER_WITHIN, self.ask(&address)).await;
-            let told = told.unwrap_or_else(|_| Err(format!("no answer within {} s", ANSWER_WITHIN.as_secs())));
+            let told = told.unwrap_or_else(|_| Err(format!("no answer within {}", readable(ANSWER_WITHIN))));
             (address, told)
         });
         join_all(asking).await.into_iter().collect()

@@ -71,7 +71,9 @@ async fn a_server_of_another_ca_is_not() {
     let (_file, path) = file(&other.certificate);
     let error = client(&server, Some(path)).expect("a client").read("/v1/a", &[]).await.expect_err("it is not trusted");
     assert!(matches!(error, CliError::Unreachable { .. }));
-    assert!(error.report().contains("invalid peer certificate"), "{}", error.report());
+    let report = error.report();
+    assert!(report.contains("invalid peer certificate") && report.contains("give its `server-ca.pem`"), "{report}");
+    assert!(!report.contains("UnknownIssuer") && !report.contains("BadSignature"), "{report}");
 }
 
 #[test]

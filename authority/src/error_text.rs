@@ -1,0 +1,41 @@
+//! English text for errors of libraries whose `Display` prints Rust variant names.
+
+use std::fmt::Debug;
+
+/// Explains why a certificate path did not verify.
+pub fn path_error(error: &webpki::Error) -> String {
+    match error {
+        webpki::Error::UnknownIssuer => "it is signed by an unknown CA".into(),
+        webpki::Error::CertExpired { .. } => "a certificate in the chain has expired".into(),
+        webpki::Error::CertNotValidYet { .. } => "a certificate in the chain is not valid yet".into(),
+        webpki::Error::BadDer | webpki::Error::TrailingData(_) => "a certificate in the chain is not valid DER".into(),
+        webpki::Error::PathLenConstraintViolated => "the chain exceeds the path length constraint of a CA".into(),
+        webpki::Error::NameConstraintViolation => "a name violates the name constraints of a CA".into(),
+        other => variant_words(other),
+    }
+}
+
+/// The name of an enum variant in lowercase words, without its fields: `UnknownCA` becomes `unknown ca`.
+pub fn variant_words(variant: &dyn Debug) -> String {
+    let (mut words, mut follows_lowercase) = (String::new(), false);
+    for character in format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric) {
+        if follows_lowercase && character.is_ascii_uppercase() {
+            words.push(' ');
+        }
+        follows_lowercase = !character.is_ascii_uppercase();
+        words.push(character.to_ascii_lowercase());
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variant_names_and_fields_are_not_printed() {
+        assert_eq!(path_error(&webpki::Error::UnknownIssuer), "it is signed by an unknown CA");
+        assert_eq!(path_error(&webpki::Error::UnsupportedCriticalExtension), "unsupported critical extension");
+        assert_eq!(variant_words(&Some("secret")), "some");
+    }
+}
