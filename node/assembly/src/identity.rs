@@ -8,7 +8,7 @@ use carrack_authority::{
     spiffe::TrustDomain,
 };
 use carrack_host::{
-    config::Config,
+    config::{Config, configured_first},
     data_directory::{Contents, DataDirectory, NodeIdentity},
 };
 use carrack_roles::server::{
@@ -17,7 +17,7 @@ use carrack_roles::server::{
     join::{JoinError, Joiner, join},
     join_primary::{JoinPrimaryError, PrimaryContact},
     join_token::JoinTokenText,
-    token_text::BadToken,
+    token_text::{BadToken, TOKEN_TEXT_BYTES_MAX},
 };
 use uuid::{Builder, Uuid};
 
@@ -48,12 +48,16 @@ impl Parts {
             }
             (_, Start::BootstrapSecondary(token)) => {
                 self.check_federation_token(&token)?;
+                let token = self.with_configured_addresses(token);
                 self.primary_contact(token.clone()).welcome().await?;
                 let kept = self.keys.keep_federation_token(&token.expose_text());
                 kept.map_err(|error| StartError::Own(error.into()))?;
                 self.new_datacenter(data, Some(&token.trust_domain))
             }
-            (_, Start::Join(token)) => self.join(data, &token).await,
+            (_, Start::Join(mut token)) => {
+                token.addresses = configured_first(&self.config.server_addresses, &token.addresses);
+                self.join(data, &token).await
+            }
         }
     }
 
@@ -73,6 +77,31 @@ impl Parts {
         Ok(())
     }
 
+    /// Adds `server_address` to the token's addresses. The token is stored until the primary has admitted this datacenter, so it must
+    /// stay within the size limit.
+    fn with_configured_addresses(&self, mut token: FederationTokenText) -> FederationTokenText {
+        token.addresses = configured_first(&self.config.server_addresses, &token.addresses);
+        while token.addresses.len() > 1 && token.expose_text().len() > TOKEN_TEXT_BYTES_MAX {
+            token.addresses.pop();
+        }
+        token
+    }
+
+    /// Applies `server_address` to a join that an earlier start left unfinished.
+    pub(super) fn update_stored_federation_token(&self) -> Result<(), StartError> {
+        let Some(stored) = self.stored_federation_token()? else { return Ok(()) };
+        let token = self.with_configured_addresses(stored.clone());
+        if token == stored {
+            return Ok(());
+        }
+        self.keys.keep_federation_token(&token.expose_text()).map_err(|error| StartError::Own(error.into()))
+    }
+
+    fn stored_federation_token(&self) -> Result<Option<FederationTokenText>, StartError> {
+        let text = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))?;
+        text.map(|text| text.parse().map_err(|error: BadToken| StartError::Own(error.into()))).transpose()
+    }
+
     fn primary_contact(&self, token: FederationTokenText) -> PrimaryContact {
         PrimaryContact { token, network: self.ports.network.clone(), clock: self.tls_clock() }
     }
@@ -83,9 +112,7 @@ impl Parts {
         if state.cluster().is_some() {
             return Ok(None);
         }
-        let text = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))?;
-        let Some(text) = text else { return Ok(None) };
-        let token = text.parse().map_err(|error: BadToken| StartError::Own(error.into()))?;
+        let Some(token) = self.stored_federation_token()? else { return Ok(None) };
         Ok(Some(self.primary_contact(token).welcome().await?))
     }
 

@@ -5,6 +5,7 @@ mod identity;
 mod late_clock;
 mod listeners;
 mod other_servers;
+mod recorded_addresses;
 mod server;
 mod start;
 mod start_error;

@@ -195,7 +195,8 @@ async fn serve_grpc(context: Arc<Context>, edge: Arc<http::Edge>, accepted: Acce
 
 async fn serve_wan(service: WanService, edge: Arc<http::Edge>, accepted: Accepted, stopped: watch::Receiver<bool>) {
     let calls = wan::calls(&edge, service.parts());
-    let server = wan::limited_server().add_service(wan::service(service)).add_service(calls);
+    let reports = wan::reports(&edge, service.parts());
+    let server = wan::limited_server().add_service(wan::service(service)).add_service(calls).add_service(reports);
     if let Err(error) = server.serve_with_incoming_shutdown(accepted, ended(stopped)).await {
         log::error!(%error, "the WAN port is not served any more");
     }

@@ -50,7 +50,7 @@ use tokio::sync::watch;
 use super::{
     late_clock::LateClock,
     listeners::Bound,
-    other_servers,
+    other_servers, recorded_addresses,
     server::{Server, Stop, Tasks},
     start_error::StartError,
     tasks::{Reports, start_streams},
@@ -115,10 +115,12 @@ impl Parts {
     }
 
     /// Listens, opens the log, serves, and starts the tasks, in this order: a port that is taken leaves the data directory as it is.
-    async fn run(self, data: Arc<DataDirectory>, identity: NodeIdentity) -> Result<Server, StartError> {
+    async fn run(mut self, data: Arc<DataDirectory>, identity: NodeIdentity) -> Result<Server, StartError> {
         let bound = Bound::bind(&*self.ports.network, &self.config.listen, self.ports.open_files).await?;
         let is_first = data.contents()? != Contents::Initialised(Box::new(identity.clone()));
         let opened = self.open(identity, data.clone(), is_first).await?;
+        recorded_addresses::complete(&mut self.config.advertise, &opened.identity, &opened.replica)?;
+        self.update_stored_federation_token()?;
         let primary = self.primary(&opened.replica.state().state).await?;
 
         let stop = Stop { all_but_raft: watch::Sender::new(false), raft_port: watch::Sender::new(false) };

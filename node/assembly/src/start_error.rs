@@ -40,7 +40,7 @@ pub enum StartError {
     },
     /// The configuration names another server.
     #[error(
-        "the configuration is for server `{configured}`, but the data directory holds `{found}`: set {key} to `{found}`, or choose another data directory"
+        "{key} is set to `{configured}`, but the data directory has the {key} `{found}`, which cannot change: set {key} to `{found}`, or choose another data directory"
     )]
     OtherServer {
         /// What differs.
@@ -49,6 +49,21 @@ pub enum StartError {
         configured: String,
         /// What is stored.
         found: String,
+    },
+    /// No advertised address is configured, and the log has none yet.
+    #[error(
+        "this server listens on every address of its machine, and its log has no recorded address yet: set --advertise-address"
+    )]
+    NoRecordedAddress,
+    /// No advertised address is configured, and the recorded one does not match the listener.
+    #[error("this server is recorded at {recorded}, but now listens on port {port}: set {key} or --advertise-address")]
+    OtherPort {
+        /// The setting that is missing.
+        key: &'static str,
+        /// The recorded address.
+        recorded: String,
+        /// The listener's port.
+        port: u16,
     },
     /// The recovery choice is missing.
     #[error(

@@ -61,6 +61,11 @@ pub(crate) fn remembered_address(root: &Path) -> Option<IpAddr> {
     UdpSocket::bind((address, 0)).is_ok().then_some(address)
 }
 
+/// Whether the server detected its advertised address, as opposed to being configured with it.
+pub(crate) fn has_detected_address(root: &Path) -> bool {
+    root.join(ADDRESS).exists()
+}
+
 /// An opened data directory.
 pub struct DataDirectory {
     root: PathBuf,
@@ -273,6 +278,14 @@ impl DataDirectory {
     pub fn remember_address(&self, address: &str) -> Result<(), DataDirectoryError> {
         let text = format!("{address}\n");
         if self.read(ADDRESS).is_ok_and(|found| found == text) { Ok(()) } else { self.put(ADDRESS, &text) }
+    }
+
+    /// Deletes the remembered address, after the operator has configured one.
+    pub fn forget_address(&self) -> Result<(), DataDirectoryError> {
+        if self.read_if_there(ADDRESS)?.is_none() {
+            return Ok(());
+        }
+        self.files.remove(ADDRESS).map_err(|source| io_error("delete", &self.root.join(ADDRESS), source))
     }
 
     /// Writes the secret for the first management token, if none is there.

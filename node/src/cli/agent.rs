@@ -1,13 +1,20 @@
 //! `carrack agent`: runs the agent of this host, shows what it knows, and lists and removes those of a datacenter.
 
-use std::path::PathBuf;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use carrack_assembly::{Agent, AgentOptions, AgentPorts};
+use carrack_authority::time::readable;
 use carrack_host::{
-    config::{Loaded, agent::AgentConfig},
+    config::{Loaded, agent::AgentConfig, configured_first},
     telemetry::hardening::harden_process,
 };
-use carrack_roles::{agent::directory::AGENT_FILE, server::token_text::BadToken};
+use carrack_roles::{
+    agent::directory::AGENT_FILE,
+    server::{agent_token::AgentTokenText, token_text::BadToken},
+};
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -132,14 +139,27 @@ impl AgentArgs {
         let parse = |text: &String| {
             token_text(text)?.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
         };
-        let loaded = self.config.load()?;
+        let mut loaded = self.config.load()?;
         let config = &loaded.config;
-        let join = match config.data_dir.join(AGENT_FILE).exists() {
+        let has_joined = config.data_dir.join(AGENT_FILE).exists();
+        if has_joined && self.join.is_some() {
+            loaded.warnings.push(format!(
+                "the join token (--join) has no effect: the agent in {} has already joined. To join again, start with an empty data directory",
+                config.data_dir.display()
+            ));
+        }
+        if self.login.is_none() && self.bearer_token_file != Path::new(SERVICE_ACCOUNT_TOKEN) {
+            loaded.warnings.push("--bearer-token-file has no effect without --login".into());
+        }
+        let mut join: Option<AgentTokenText> = match has_joined {
             // Its file may be gone after the first time, as it should.
             true => self.join.as_ref().and_then(|text| parse(text).ok()),
             false => self.join.as_ref().or(token).map(parse).transpose()?,
         };
-        let servers = config.server_addresses.iter().map(ToString::to_string).collect();
+        let servers: Vec<String> = config.server_addresses.iter().map(ToString::to_string).collect();
+        if let Some(token) = &mut join {
+            token.addresses = configured_first(&config.server_addresses, &token.addresses);
+        }
         let AgentConfig { data_dir, http, http_connections, http_names, staleness_max, .. } = config.clone();
         let options = AgentOptions { data_dir, http, http_connections, http_names, staleness_max, servers, join };
         Ok((loaded, options))
@@ -176,12 +196,16 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
         ("Agent", Some(cache.node_name)),
         ("Datacenter", Some(cache.datacenter)),
         ("Server", cache.server),
-        ("Heard", cache.silent_seconds.map(|seconds| format!("{seconds} s ago"))),
+        ("Heard", cache.silent_seconds.map(|seconds| format!("{} ago", readable(Duration::from_secs(seconds))))),
         ("Trouble", cache.trouble),
         ("Not serving", cache.not_serving),
         (
             "Answers alone for",
-            Some(cache.staleness_max_seconds.map_or_else(|| "as long as it must".into(), |most| format!("{most} s"))),
+            Some(
+                cache
+                    .staleness_max_seconds
+                    .map_or_else(|| "as long as it must".into(), |most| readable(Duration::from_secs(most))),
+            ),
         ),
         ("Bundle", cache.bundle_revision.map(|revision| format!("revision {revision}, roots: {}", cache.roots))),
         ("Tokens", Some(cache.tokens.to_string())),

@@ -1,11 +1,13 @@
 //! `carrack server` and `carrack dev`: the commands that run servers in this process.
 
+mod ignored_settings;
+
 use std::{
     io::{IsTerminal, Write},
     time::Duration,
 };
 
-use carrack_assembly::{Agent, AgentPorts, Server, Start};
+use carrack_assembly::{Agent, AgentPorts, Server, Start, StartError};
 use carrack_authority::spiffe::Name;
 use carrack_host::{
     config::{LogFormat, LogSettings, Source, log_level},
@@ -48,11 +50,15 @@ pub(super) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
         // A later start may lack the token by which it was found.
         let found =
             (loaded.source("advertise.address") == Source::Found).then(|| loaded.config.advertise.raft.host.clone());
-        let server = Server::start(loaded.config, start, ports).await?;
-        if let Some(address) = found {
-            let remembered = server.context().data.remember_address(&address);
-            remembered.map_err(|source| CliError::Setup { what: "the data directory", source: source.into() })?;
+        let creates_datacenter = matches!(start, Start::Bootstrap | Start::BootstrapSecondary(_));
+        let server = Server::start(loaded.config.clone(), start, ports).await?;
+        let data = &server.context().data;
+        match found {
+            Some(address) => data.remember_address(&address).map_err(StartError::Data)?,
+            None if loaded.is_given("advertise.address") => data.forget_address().map_err(StartError::Data)?,
+            None => {}
         }
+        let warnings = tokio::spawn(ignored_settings::warn(loaded, server.context().clone(), creates_datacenter));
         if is_first {
             wait_for_beginning(&server).await;
         }
@@ -60,6 +66,7 @@ pub(super) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
         announce(&server, is_first, output)?;
         hang_ups.until_stopped(ends, &reloaded).await;
         tracing::info!("stopping");
+        warnings.abort();
         server.stop().await;
         Ok(())
     })

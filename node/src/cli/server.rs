@@ -85,9 +85,18 @@ impl ServerArgs {
         let purpose = if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start };
         let token = self.token();
         let found = token.as_ref().ok().and_then(Option::as_ref).map(Token::tells).unwrap_or_default();
-        let loaded = self.config.load(purpose, found)?;
+        let mut loaded = self.config.load(purpose, found)?;
         // A supervisor gives the same command line at each start, and the token's file may be gone by then.
         if holds_server(&loaded.config.data_dir) && !self.all_restored {
+            loaded.warnings.extend(self.first_start_flag().map(|flag| {
+                format!(
+                    "{flag} has no effect: the data directory {} already holds server {} of datacenter {}, which restarts. To create or join \
+                     a datacenter, use an empty data directory",
+                    loaded.config.data_dir.display(),
+                    loaded.config.node_name,
+                    loaded.config.datacenter
+                )
+            }));
             return Ok((loaded, Start::Again));
         }
         let start = match token? {
@@ -104,6 +113,15 @@ impl ServerArgs {
     pub fn reload(&self) -> Result<Loaded, ConfigError> {
         let token = self.token().ok().flatten();
         self.config.load(Purpose::Start, token.as_ref().map(Token::tells).unwrap_or_default())
+    }
+
+    /// The given flag that applies only to an empty data directory.
+    fn first_start_flag(&self) -> Option<&'static str> {
+        match (&self.join, &self.join_primary) {
+            (Some(_), _) => Some("the join token (--join)"),
+            (None, Some(_)) => Some("the federation token (--bootstrap --join-primary)"),
+            (None, None) => self.bootstrap.then_some("--bootstrap"),
+        }
     }
 
     fn token(&self) -> Result<Option<Token>, CliError> {

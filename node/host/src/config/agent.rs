@@ -152,7 +152,9 @@ fn http(reader: &mut Reader) -> Option<SocketAddr> {
 
 /// Reads and validates an agent's configuration; every problem is in the error.
 pub fn load_agent(layers: &Layers) -> Result<Loaded<AgentConfig>, ConfigError> {
-    load_as(layers, &AGENT, AgentConfig::read, AgentConfig::values)
+    let mut loaded = load_as(layers, &AGENT, AgentConfig::read, AgentConfig::values)?;
+    loaded.warnings.extend(super::unused::of_agent(&loaded, layers));
+    Ok(loaded)
 }
 
 #[cfg(test)]

@@ -207,7 +207,7 @@ keys! {
     "linkerd.auth_method", "linkerd-auth-method", "NAME", "":
         "Auth method of the type kubernetes that knows Linkerd's proxies; default: the oldest";
     "advertise.address", "advertise-address", "HOST", "":
-        "Address under which other machines reach this one; default: listen.address";
+        "Address under which other machines reach this one; default: listen.address, or on a restart the recorded address";
     "advertise.raft", "advertise-raft", "HOST:PORT", "":
         "Where other servers reach listen.raft; default: advertise.address and its port";
     "advertise.grpc", "advertise-grpc", "HOST:PORT", "":

@@ -96,7 +96,13 @@ impl Listeners {
     }
 
     /// The addresses for others; one that nobody can connect to is a problem. `remembered`: what was found at an earlier start.
-    pub(super) fn advertise(&self, reader: &mut Reader, remembered: Option<IpAddr>) -> Option<Advertise> {
+    /// `is_recorded`: the datacenter has recorded this server's addresses, so a host may stay unspecified until the log is open.
+    pub(super) fn advertise(
+        &self,
+        reader: &mut Reader,
+        remembered: Option<IpAddr>,
+        is_recorded: bool,
+    ) -> Option<Advertise> {
         let host = reader.read("advertise.address", "write a host name or IP address without a port", host_name);
         let (host, found) = match reader.is_given("advertise.address") {
             true => (host, None),
@@ -111,7 +117,7 @@ impl Listeners {
         let raft = advertised(reader, "advertise.raft", host_of(self.raft), self.raft);
         let grpc = advertised(reader, "advertise.grpc", host_of(self.grpc), self.grpc);
         let wan = self.advertised_wan(reader, host_of(self.wan.flatten()));
-        if [&raft, &grpc, &wan].into_iter().flatten().any(is_unspecified) {
+        if !is_recorded && [&raft, &grpc, &wan].into_iter().flatten().any(HostPort::is_unspecified) {
             // Where the host was given and refused, that has been told.
             if reader.text("advertise.address").is_none() {
                 let why = "this server listens on every address of its machine and cannot know which one others reach";
@@ -181,13 +187,9 @@ fn advertised(
 }
 
 fn refuse_unspecified(reader: &mut Reader, name: &'static str, host: &str) -> bool {
-    let is_refused = is_unspecified(&HostPort { host: host.into(), port: 0 });
+    let is_refused = HostPort { host: host.into(), port: 0 }.is_unspecified();
     if is_refused {
         reader.refuse(name, "no client can connect to this address", "write this machine's own address");
     }
     is_refused
-}
-
-fn is_unspecified(address: &HostPort) -> bool {
-    address.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
 }

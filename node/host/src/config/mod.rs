@@ -12,6 +12,7 @@ pub mod rate;
 mod read;
 mod show;
 pub(crate) mod size;
+mod unused;
 mod validate;
 
 use std::{
@@ -121,7 +122,7 @@ pub struct Listen {
     pub http_names: Vec<String>,
 }
 
-/// The addresses that a server tells others.
+/// The addresses that a server tells others. On a restart a host may be unspecified: the server then uses its recorded address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advertise {
     /// Of the raft listener.
@@ -224,6 +225,20 @@ pub struct HostPort {
 /// The longest host name (RFC 1035 section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
 
+impl HostPort {
+    /// Whether the host is `0.0.0.0` or `::`.
+    pub fn is_unspecified(&self) -> bool {
+        self.host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_unspecified())
+    }
+}
+
+/// The addresses to try with a token: those of `server_address`, then the token's own, without duplicates.
+pub fn configured_first(configured: &[HostPort], of_token: &[String]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let all = configured.iter().map(ToString::to_string).chain(of_token.iter().cloned());
+    all.filter(|address| seen.insert(address.clone())).collect()
+}
+
 impl FromStr for HostPort {
     type Err = String;
 
@@ -291,6 +306,16 @@ impl<C> Loaded<C> {
         names.into_iter().filter(|name| of(self, name) != of(other, name)).collect()
     }
 
+    /// Whether the operator set it, in the file, the environment or a flag.
+    pub fn is_given(&self, name: &str) -> bool {
+        !matches!(self.source(name), Source::Default | Source::Found)
+    }
+
+    /// The warning that a setting has no effect; `None` unless the operator set it.
+    pub fn no_effect(&self, name: &str, why: &str) -> Option<String> {
+        self.is_given(name).then(|| format!("{name} ({}) has no effect: {why}", self.source(name)))
+    }
+
     /// Where the value of a setting comes from.
     pub fn source(&self, name: &str) -> Source {
         self.sources.get(name).cloned().unwrap_or(Source::Default)
@@ -299,7 +324,9 @@ impl<C> Loaded<C> {
 
 /// Reads and validates a configuration; every problem is in the error.
 pub fn load(layers: &Layers, purpose: Purpose) -> Result<Loaded, ConfigError> {
-    load_as(layers, &key::SERVER, |reader| validate::config(reader, purpose), Config::values)
+    let mut loaded = load_as(layers, &key::SERVER, |reader| validate::config(reader, purpose), Config::values)?;
+    loaded.warnings.extend(unused::of_server(&loaded, layers));
+    Ok(loaded)
 }
 
 /// Reads what is told by the settings of a schema. `read` gives `None` only if the reader has problems.

@@ -19,7 +19,7 @@ impl Config {
             Some(address) => text(address),
             None => text(&"off"),
         };
-        let advertised = |address: &HostPort| text(address);
+        let advertised = |address: &HostPort| text(address).filter(|_| !address.is_unspecified());
         match name {
             "server_address" => addresses(&self.server_addresses),
             "data_dir" => text(&self.data_dir.display()),

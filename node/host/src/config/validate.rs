@@ -21,7 +21,7 @@ use super::{
     read::Reader,
     size,
 };
-use crate::data_directory::{remembered_address, server_of};
+use crate::data_directory::{has_detected_address, remembered_address, server_of};
 
 /// Shorter heartbeats than this cost more CPU than they win in failover.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
@@ -54,13 +54,15 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         Some(kept) if !reader.is_given("datacenter") => Some(kept.datacenter.clone()),
         _ => reader.read("datacenter", "use a short name such as dc1", |text| Name::parse("datacenter", text)),
     };
+    // A detected address that the machine has lost is also the recorded one.
+    let is_recorded = kept.is_some() && !data_dir.as_deref().is_some_and(has_detected_address);
     let node_name = node_name(reader, kept.map(|kept| kept.name));
     let remembered = data_dir.as_deref().and_then(remembered_address);
     let trust_domain = reader.read("trust_domain", "use a name such as example.org", str::parse::<TrustDomain>);
     let recovery = recovery(reader, purpose);
     let server_addresses = server_addresses(reader);
     let listeners = Listeners::read(reader);
-    let advertise = listeners.advertise(reader, remembered);
+    let advertise = listeners.advertise(reader, remembered, is_recorded);
     let (ca, raft, log) = (ca(reader), raft(reader), log(reader));
     let halt_staleness_max = staleness_max(reader, "ca.halt_staleness_max");
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");

@@ -6,6 +6,7 @@ use std::{
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use carrack_raft::{Directory, OpenEngine, engine::SledEngine, ports::Files};
@@ -22,6 +23,9 @@ const FILE_MODE: u32 = 0o600;
 /// The permission bits of group and others.
 const OTHERS: u32 = 0o077;
 const LOCK: &str = "lock";
+/// A killed process holds the lock until the kernel has cleaned it up. These retries add up to five seconds.
+const LOCK_RETRIES_MAX: u32 = 100;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where one server keeps everything. Real servers have a directory, the simulator's have disks.
 pub trait Place: Send + Sync {
@@ -124,7 +128,7 @@ fn lock(root: &Path) -> Result<File, DataDirectoryError> {
     let mut options = OpenOptions::new();
     let opened = options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(&path);
     let file = opened.map_err(|source| io_error("open", &path, source))?;
-    match file.try_lock() {
+    match lock_with_retries(&file, root) {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let holder = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
@@ -138,4 +142,18 @@ fn lock(root: &Path) -> Result<File, DataDirectoryError> {
         log::warn!(path = %path.display(), %error, "the lock does not say which process holds it");
     }
     Ok(file)
+}
+
+fn lock_with_retries(file: &File, root: &Path) -> Result<(), TryLockError> {
+    for retry in 0..LOCK_RETRIES_MAX {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => {}
+            result => return result,
+        }
+        if retry == 0 {
+            log::info!(path = %root.display(), "waiting for another process to release the data directory");
+        }
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
+    }
+    file.try_lock()
 }

@@ -1,0 +1,74 @@
+//! Warnings about valid settings that have no effect: their listener is off, or they are for the other kind of process.
+
+use super::{
+    Layers, Loaded,
+    agent::AgentConfig,
+    key::{AGENT, SERVER, Schema},
+};
+
+pub(super) fn of_server(loaded: &Loaded, layers: &Layers) -> Vec<String> {
+    let listen = &loaded.config.listen;
+    let dependent = [
+        ("listen.http_connections", "listen.http", listen.http),
+        ("listen.http_names", "listen.http", listen.http),
+        ("linkerd.namespace", "listen.linkerd", listen.linkerd),
+        ("linkerd.auth_method", "listen.linkerd", listen.linkerd),
+        ("istio.auth_method", "listen.istio", listen.istio),
+    ];
+    let off = dependent.into_iter().filter(|(_, _, address)| address.is_none());
+    let off = off.filter_map(|(name, listener, _)| loaded.no_effect(name, &format!("{listener} is off")));
+    off.chain(misplaced_variables(layers, (&SERVER, "a server"), (&AGENT, "an agent"), &["CARRACK_AGENT_TOKEN"]))
+        .collect()
+}
+
+pub(super) fn of_agent(loaded: &Loaded<AgentConfig>, layers: &Layers) -> Vec<String> {
+    let dependent = ["socket.auth_method", "socket.bearer_token_file"].into_iter();
+    let off = dependent.filter(|_| loaded.config.socket.is_none());
+    let off = off.filter_map(|name| loaded.no_effect(name, "listen.socket is off"));
+    let tokens = ["CARRACK_JOIN_TOKEN", "CARRACK_JOIN_PRIMARY_TOKEN"];
+    off.chain(misplaced_variables(layers, (&AGENT, "an agent"), (&SERVER, "a server"), &tokens)).collect()
+}
+
+/// Variables that only the other kind of process reads. `tokens` are its variables that are not settings.
+fn misplaced_variables(
+    layers: &Layers,
+    (own, own_kind): (&Schema, &str),
+    (other, other_kind): (&Schema, &str),
+    tokens: &[&str],
+) -> Vec<String> {
+    let settings = other.keys.iter().map(|key| (other.variable(key), own.find(key.name)));
+    let variables = settings.chain(tokens.iter().map(|name| ((*name).to_owned(), None)));
+    let set = variables.filter(|(name, _)| layers.environment.contains_key(name));
+    set.map(|(name, counterpart)| {
+        let instead = counterpart.map(|key| format!("; {own_kind} reads {}", own.variable(key))).unwrap_or_default();
+        format!("{name} has no effect: it configures {other_kind}{instead}")
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Purpose, agent::load_agent, load};
+
+    fn layers(variable: &str, flag: (&'static str, &str)) -> Layers {
+        let flags = [(flag.0, flag.1.to_owned()), ("listen.address", "127.0.0.1".into()), ("node_name", "a".into())];
+        Layers { environment: [(variable.into(), "x".into())].into(), flags: flags.into(), ..Layers::default() }
+    }
+
+    #[test]
+    fn settings_of_a_disabled_listener_and_of_the_other_kind_of_process_are_reported() {
+        let server = load(&layers("CARRACK_AGENT_TOKEN", ("istio.auth_method", "k8s")), Purpose::Start).unwrap();
+        let expected = [
+            "istio.auth_method (--istio-auth-method) has no effect: listen.istio is off",
+            "CARRACK_AGENT_TOKEN has no effect: it configures an agent",
+        ];
+        assert_eq!(server.warnings, expected);
+        let agent = load_agent(&layers("CARRACK_DATA_DIR", ("socket.auth_method", "unix"))).unwrap();
+        let expected = [
+            "socket.auth_method (--socket-auth-method) has no effect: listen.socket is off",
+            "CARRACK_DATA_DIR has no effect: it configures a server; an agent reads CARRACK_AGENT_DATA_DIR",
+        ];
+        assert_eq!(agent.warnings, expected);
+    }
+}

@@ -1,0 +1,76 @@
+//! Warns about settings of a server that the datacenter's replicated state overrides.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::state::Cluster;
+use carrack_host::config::{Loaded, Recovery};
+use carrack_roles::server::context::Context;
+
+/// Interval at which a starting server checks whether its state has the datacenter's record.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Settings that only initialize the CA configuration of a primary.
+const INITIAL_CA_SETTINGS: [&str; 7] = [
+    "ca.leaf_cert_ttl",
+    "ca.intermediate_cert_ttl",
+    "ca.root_cert_ttl",
+    "ca.private_key_type",
+    "ca.private_key_bits",
+    "ca.csr_max_per_second",
+    "ca.csr_max_concurrent",
+];
+
+/// Logs the warnings. A server that joins must first replicate the datacenter's record.
+pub(super) async fn warn(loaded: Loaded, context: Arc<Context>, creates_datacenter: bool) {
+    loop {
+        let applied = context.replica.state();
+        if let Some(cluster) = applied.state.cluster() {
+            let is_secondary = applied.state.primary().is_some();
+            for warning in warnings(&loaded, cluster, is_secondary, creates_datacenter) {
+                tracing::warn!("{warning}");
+            }
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn warnings(loaded: &Loaded, cluster: &Cluster, is_secondary: bool, creates_datacenter: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut ignore =
+        |names: &[&str], why: &str| warnings.extend(names.iter().filter_map(|name| loaded.no_effect(name, why)));
+    if let Some(configured) = loaded.config.trust_domain.as_ref().filter(|name| **name != cluster.trust_domain) {
+        let why = format!(
+            "it is `{configured}`, but the trust domain was set to `{}` at bootstrap and cannot change",
+            cluster.trust_domain
+        );
+        ignore(&["trust_domain"], &why);
+    }
+    let recovery = cluster.recovery.as_ref().map_or_else(
+        || "the datacenter was bootstrapped without a recovery recipient".to_owned(),
+        |recipient| format!("the datacenter was bootstrapped with the recovery recipient {recipient}"),
+    );
+    match &loaded.config.recovery {
+        Some(Recovery::Recipient(own)) if cluster.recovery.as_ref() != Some(own) => {
+            ignore(&["recovery_recipient"], &recovery)
+        }
+        Some(Recovery::Without) if cluster.recovery.is_some() => ignore(&["without_recovery"], &recovery),
+        _ => {}
+    }
+    if is_secondary {
+        ignore(
+            &INITIAL_CA_SETTINGS,
+            "a secondary uses the primary's CA configuration; change it there with `carrack ca config`",
+        );
+    } else {
+        if !creates_datacenter {
+            ignore(
+                &INITIAL_CA_SETTINGS,
+                "it applies only at bootstrap; show or change the current value with `carrack ca config`",
+            );
+        }
+        let why = "it applies only in a secondary, and this datacenter is the primary";
+        ignore(&["ca.halt_staleness_max", "acl.token_staleness_max"], why);
+    }
+    warnings
+}
