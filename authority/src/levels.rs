@@ -83,6 +83,10 @@ pub const SELECTOR_ESCAPES: FeatureLevel = THIRD;
 pub const PARTNER_WAIT: FeatureLevel = THIRD;
 /// The state machine refuses new JWT keys of a compromised server.
 pub const COMPROMISED_JWT_KEYS: FeatureLevel = THIRD;
+/// The keys of revoked and tainted roots are recorded permanently, and refused.
+pub const BANNED_ROOT_KEYS: FeatureLevel = THIRD;
+/// An expired server CA can be replaced right after a jump of the cluster time.
+pub const EXPIRED_SERVER_CA: FeatureLevel = THIRD;
 /// The source of an intention can be an identity of a federated trust domain.
 pub const FOREIGN_SOURCES: FeatureLevel = THIRD;
 
@@ -265,6 +269,7 @@ impl StateRecord {
             Self::JwtKey(_) | Self::FederatedBundle(_) | Self::BundleVersion(_) => TRUST,
             Self::Flow(_) => FLOWS,
             Self::PartnerPolling(_) => PARTNER_WAIT,
+            Self::BannedRootKey(_) => BANNED_ROOT_KEYS,
         }
     }
 }

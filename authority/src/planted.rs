@@ -191,6 +191,10 @@ bugs! {
     PartnerWaitSkipped = "partner-wait-skipped",
     /// An identity of another trust domain is treated as our own service of the same name.
     TrustDomainIgnored = "trust-domain-ignored",
+    /// A root whose key was revoked or tainted can be published again.
+    BannedRootAccepted = "banned-root-accepted",
+    /// Consensus RPCs time out after one heartbeat interval.
+    RpcTimeoutFromHeartbeat = "rpc-timeout-from-heartbeat",
 }
 
 /// A bound that the simulator may lower.

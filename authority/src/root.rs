@@ -13,6 +13,8 @@ use crate::{
 
 /// The most roots of a set that are not pruned: one active, one prepared, and the retired ones that still drain.
 pub const ROOTS_MAX: usize = 10;
+/// The most root keys that can be banned. Bans are permanent, so no root can be published beyond that: one ban a day lasts for 270 years.
+pub const BANNED_ROOT_KEYS_MAX: usize = 100_000;
 
 /// The longest name of a CA provider.
 pub const PROVIDER_BYTES_MAX: usize = 64;

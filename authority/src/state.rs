@@ -3,6 +3,7 @@
 mod acknowledgements;
 mod acl;
 mod agents;
+mod banned_roots;
 mod check;
 mod clock;
 mod cluster;
@@ -39,7 +40,7 @@ use std::{
     time::Duration,
 };
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -203,6 +204,7 @@ pub struct State {
     /// What this datacenter left under its retired roots.
     fences: OrdMap<KeyId, Fence>,
     tainted: OrdMap<KeyId, TaintedRoot>,
+    banned_root_keys: OrdSet<KeyId>,
     /// In the primary: what the others have said of where they are.
     standings: OrdMap<Name, Arc<HeardStanding>>,
     /// In a secondary: what it does not issue under yet.

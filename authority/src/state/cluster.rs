@@ -100,6 +100,7 @@ impl State {
         {
             change.touch(WatchKey::FeatureLevel(reached));
         }
+        self.ban_tainted_roots();
         // What the primary left out, because this datacenter would have misread it, comes when its tables are read anew.
         let anew =
             |(table, progress): (&Table, &Progress)| (*table, Progress { cursor: Cursor::default(), ..*progress });

@@ -15,7 +15,7 @@ use crate::{
     clock::LogClock,
     compromise::CompromisedServer,
     federation::{Datacenter, FederationToken, KnownServers, Progress, RemoteIssuer, Table},
-    id::{Digest, FeatureLevel, NodeId, Revision},
+    id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     intention::{Intention, Party},
     issuance::{BadIssuance, Holder, IssuanceLog, IssuanceRecord},
     issuer::{Issuer, IssuerRequest},
@@ -178,6 +178,8 @@ pub enum StateRecord {
     RemovedBy(NodeId, Revision),
     /// The state of the partner wait.
     PartnerPolling(Arc<PartnerPolling>),
+    /// The public key of a root that can never be used again.
+    BannedRootKey(KeyId),
 }
 
 /// Records that are no state.
@@ -281,6 +283,7 @@ impl State {
             Box::new(self.flows.all().cloned().map(StateRecord::Flow)),
             Box::new(self.removed_by.iter().map(|(node, entry)| StateRecord::RemovedBy(*node, *entry))),
             Box::new(polling.cloned().map(StateRecord::PartnerPolling).into_iter()),
+            Box::new(self.banned_root_keys.iter().copied().map(StateRecord::BannedRootKey)),
         ];
         tables.into_iter().flatten()
     }
@@ -435,6 +438,7 @@ impl State {
                 once("the number of the bundle", self.bundle_version.replace(version))
             }
             StateRecord::Flow(flow) => once("who talks to whom", self.flows.put(Arc::unwrap_or_clone(flow))),
+            StateRecord::BannedRootKey(key) => once("a banned root key", self.banned_root_keys.insert(key)),
             StateRecord::PartnerPolling(polling) => {
                 let former = std::mem::replace(&mut self.partner_polling, polling);
                 once("the partner wait", Some(former).filter(|former| **former != PartnerPolling::default()))

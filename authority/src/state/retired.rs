@@ -269,6 +269,10 @@ impl State {
 
     /// Takes a root out of the bundle, with everything that is of it alone.
     pub(super) fn drop_root(&mut self, change: &mut Change, id: &KeyId) {
+        // A root whose rotation is rolled back before activation leaves the bundle without being tainted.
+        if self.mesh.find(id).is_some_and(|root| self.is_in_other_hands(root)) {
+            self.ban_root_key(id);
+        }
         self.mesh.roots.remove(id);
         self.fences.remove(id);
         self.heard_activation = self.heard_activation.filter(|heard| heard.root != *id);
@@ -301,6 +305,7 @@ impl State {
 
     /// Verifiers hear of it with the bundle.
     pub(super) fn put_tainted(&mut self, change: &mut Change, tainted: TaintedRoot) {
+        self.ban_root_key(&tainted.root);
         self.tainted.insert(tainted.root, tainted);
         change.touch(WatchKey::Roots(Ca::Mesh));
     }
@@ -332,6 +337,7 @@ impl State {
         if !is_forced {
             self.check_drained(&root)?;
         }
+        self.ban_root_key(id);
         self.drop_root(change, id);
         Ok(Outcome::Done)
     }

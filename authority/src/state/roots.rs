@@ -6,6 +6,7 @@ use super::{Change, State, check, federation::check_server_roots_bytes};
 use crate::{
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
+    levels::EXPIRED_SERVER_CA,
     outcome::{Outcome, Rejection, WatchKey},
     root::{
         Ca, NewRoot, PROVIDER_BYTES_MAX, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, SEALED_KEY_BYTES_MAX, SealedKey,
@@ -42,6 +43,9 @@ impl State {
             return Err(Rejection::AlreadyExists { what: "a prepared root".into() });
         }
         check_root(change, made)?;
+        if ca == Ca::Mesh {
+            self.check_not_banned(made)?;
+        }
         if ca == Ca::Server {
             let recorded = self.server.roots.values().map(|root| &root.made.certificate);
             check_server_roots_bytes(recorded.chain([&made.certificate]))?;
@@ -111,7 +115,10 @@ impl State {
             let (what, expected, found) = ("the root of the server CA".into(), Revision::default(), active.modified);
             return Err(Rejection::Conflict { what, expected, found });
         }
-        if self.clock.is_in_doubt(change.now) {
+        // A server CA expires only while the servers are down for years, so an operator who replaces it has just seen the time jump.
+        let is_expired =
+            self.supports(EXPIRED_SERVER_CA) && active.made.not_after <= change.now && !self.clock.is_too_far_ahead();
+        if self.clock.is_in_doubt(change.now) && !is_expired {
             let reason = "the log's time has moved on by more than a day at once, and other datacenters would not trust a root that begins then: \
                           `carrack clock status` says whether it is wrong and how it is set back; if it is right, wait for an hour";
             return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });

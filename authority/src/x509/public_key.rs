@@ -57,6 +57,26 @@ pub enum PublicKeyError {
     },
 }
 
+fn key_id(bits: &[u8]) -> KeyId {
+    let digest: [u8; 32] = Sha256::digest(bits).into();
+    KeyId(*digest.first_chunk().expect("SHA-256 has more than 20 bytes"))
+}
+
+/// The [`PublicKey::id`] of the key in a certificate. `State::apply` calls this, so it only locates the key and must never validate it:
+/// every release has to return the same result.
+pub(crate) fn certified_key_id(certificate: &[u8]) -> Option<KeyId> {
+    let mut fields = Reader::single(certificate, tag::SEQUENCE, "certificate").ok()?.inside();
+    let mut fields = fields.expect(tag::SEQUENCE, "signed part").ok()?.inside();
+    // The version, serial number, signature algorithm, issuer, validity and subject.
+    for skipped in
+        [tag::context_constructed(0), tag::INTEGER, tag::SEQUENCE, tag::SEQUENCE, tag::SEQUENCE, tag::SEQUENCE]
+    {
+        fields.expect(skipped, "field").ok()?;
+    }
+    let (_, bits) = split(fields.expect(tag::SEQUENCE, "public key").ok()?.whole).ok()?;
+    Some(key_id(bits))
+}
+
 /// The numbers that a public key consists of, big-endian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyNumbers<'a> {
@@ -100,9 +120,7 @@ impl PublicKey {
     pub fn from_spki(spki: &[u8]) -> Result<Self, PublicKeyError> {
         let (algorithm, bits) = split(spki)?;
         let kind = kind_of(algorithm, bits)?;
-        let digest: [u8; 32] = Sha256::digest(bits).into();
-        let id = KeyId(*digest.first_chunk().expect("SHA-256 has more than 20 bytes"));
-        Ok(Self { kind, spki: Der::from(spki), id })
+        Ok(Self { kind, spki: Der::from(spki), id: key_id(bits) })
     }
 
     /// The content of the subjectPublicKey bit string: what signature algorithms take as the key.

@@ -3,6 +3,7 @@
 
 mod acknowledgements;
 mod agents;
+mod banned_roots;
 mod bounds;
 mod chooser;
 mod compromised;

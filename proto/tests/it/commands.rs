@@ -526,7 +526,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 55, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 56, "a new kind of record needs its golden bytes");
 }
 
 #[test]

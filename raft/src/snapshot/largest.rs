@@ -310,6 +310,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::LastRotation(..)
         | StateRecord::Fence(..)
         | StateRecord::TaintedRoot(..)
+        | StateRecord::BannedRootKey(..)
         | StateRecord::Standing(..)
         | StateRecord::HeardActivation(..)
         | StateRecord::PrimaryHalted(..)

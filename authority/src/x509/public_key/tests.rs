@@ -96,3 +96,12 @@ fn a_key_has_one_encoding() {
     compressed[point] = 2;
     assert!(matches!(PublicKey::from_spki(&compressed), Err(PublicKeyError::EcPoint { .. })));
 }
+
+#[test]
+fn the_certified_key_id_is_that_of_the_public_key() {
+    for kind in KeyKind::ALL {
+        let root = crate::x509::testing::make_root(&*crate::x509::testing::key(kind));
+        assert_eq!(certified_key_id(root.der.as_bytes()), Some(root.facts.public_key.id), "{kind}");
+    }
+    assert_eq!(certified_key_id(b"not a certificate"), None);
+}

@@ -255,6 +255,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::BundleVersion(BundleVersion { content: Digest([57; 32]), sequence: 58 }),
         StateRecord::Flow(Arc::new(Flow { seen: seen(), first_at: Timestamp(59), last_at: Timestamp(60) })),
         StateRecord::RemovedBy(NodeId(61), Revision(62)),
+        StateRecord::BannedRootKey(KeyId([72; 20])),
         StateRecord::PartnerPolling(Arc::new(PartnerPolling {
             refresh_hints: [(BundleHost::Server(NodeId(67)), Duration::from_secs(68))].into(),
             restarted: Some((Revision(69), Timestamp(70))),

@@ -24,7 +24,7 @@ use carrack_authority::{
     outside::{OUTSIDE_PROVIDERS_MAX, OutsideProvider, PLACE_BYTES_MAX, RequestedRoot},
     partners::{BundleHost, PartnerPolling},
     revocation::{REVOKED_ISSUERS_MAX, RevokedIssuer},
-    root::PROVIDER_BYTES_MAX,
+    root::{BANNED_ROOT_KEYS_MAX, PROVIDER_BYTES_MAX},
     rotation::{
         Fence, HeardActivation, HeardStanding, LastRotation, RootStanding, Rotation, RotationCause, RotationEnd,
         Standing, TaintedRoot,
@@ -375,6 +375,7 @@ async fn the_largest_providers_settings_and_rotations_come_back() {
     let refresh_hints = hosts.map(|host| (host, period)).collect();
     let polling = PartnerPolling { refresh_hints, restarted: Some((FIRST, AT)), skipped: Some(FIRST) };
     table.push(StateRecord::PartnerPolling(Arc::new(polling)));
+    table.extend(numbers(BANNED_ROOT_KEYS_MAX).map(|number| StateRecord::BannedRootKey(key(number))));
     table.extend(rotations());
     table.extend(numbers(OUTSIDE_PROVIDERS_MAX).map(outside_provider));
     table.extend(numbers(ROOTS_MAX).flat_map(tainted_root));
