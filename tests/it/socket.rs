@@ -100,6 +100,27 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
 }
 
 #[test]
+fn a_denial_closes_an_open_connection_while_the_agent_cannot_issue() {
+    let (cluster, mut agent, _directory, socket) = form();
+    bind(&cluster, "web");
+    cluster.carrack(&["intention", "create", "--allow", "web", "web"]).expect_output();
+    let (program, inbound, outbound) = (repeating_program().to_string(), free_address().to_string(), free_address());
+    let upstream = format!("web={outbound}@{inbound}");
+    let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program, "--upstream", &upstream]);
+    let mut talk = wait::until("a connection", || Talk::begin(outbound));
+    // A restarted agent has no cached certificate, and a halted CA issues none.
+    cluster.carrack(&["ca", "halt"]).expect_output();
+    agent.kill();
+    agent.start(None);
+    wait::until("the proxy to be refused a certificate", || {
+        wait::holds(proxy.log().contains("halted"), || proxy.log())
+    });
+    talk.say("still open").expect("the connection is still allowed");
+    cluster.carrack(&["intention", "create", "--deny", "web", "web"]).expect_output();
+    wait::until("the connection to be reset", || wait::holds(talk.say("again").is_err(), || proxy.log()));
+}
+
+#[test]
 fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
     let (cluster, mut agent, _directory, socket) = form();
     bind(&cluster, "web");

@@ -104,7 +104,6 @@ impl Agent {
                 Err(status) => reason(&status),
             };
             self.trouble().clone_from(&why);
-            self.channel.send_replace(None);
             if why != said {
                 let socket = self.socket.display();
                 log::warn!("the agent at {socket} gives this proxy no leaf, and is asked again: {why}");
@@ -126,14 +125,14 @@ impl Agent {
     }
 
     async fn follow_once(&self, said: &mut String) -> Result<(), Status> {
-        let (channel, request) = (self.connect().await?, workload_request(X509svidRequest {}));
-        let mut answers = SpiffeWorkloadApiClient::new(channel.clone()).fetch_x509svid(request).await?.into_inner();
+        // Decisions must not depend on issuance: open connections are denied also while the agent cannot provide a certificate.
+        let connected = self.connect().await;
+        self.channel.send_replace(connected.as_ref().ok().cloned());
+        let (channel, request) = (connected?, workload_request(X509svidRequest {}));
+        let mut answers = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
         while let Some(answer) = answers.message().await? {
             self.take(answer.svids)?;
             said.clear();
-            if self.channel.borrow().is_none() {
-                self.channel.send_replace(Some(channel.clone()));
-            }
         }
         Ok(())
     }
@@ -193,8 +192,7 @@ impl Agent {
     /// Asks whether a client may reach the service.
     /// `is_open`: it was let in before.
     pub(super) async fn decide(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
-        let away =
-            || Status::unavailable(format!("the agent of this host gives this proxy no leaf: {}", self.trouble()));
+        let away = || Status::unavailable(format!("the agent is unreachable: {}", self.trouble()));
         let channel = self.channel.borrow().clone().ok_or_else(away)?;
         let certificate = in_url(&encode_certificates(&peer.chain));
         let again = is_open.then(|| (AGAIN.to_owned(), String::new()));
