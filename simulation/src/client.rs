@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use carrack_api::http::parameters::BOOTSTRAP_SECRET;
+use carrack_authority::{root::Ca, x509::pem};
 use carrack_host::{
     network::Network,
     tls::{
@@ -114,12 +115,8 @@ pub struct Call<'a> {
 impl Client {
     /// A client that trusts the datacenter's server CA.
     pub fn new(shared: &Arc<Shared>, server_ca: &str, token: Option<String>) -> Self {
-        let clock = shared.clock.clone();
-        let clock = TlsClock::new(move || clock.now());
-        let roots = ServerRoots::from_pem(server_ca).expect("the servers write roots that can be read");
-        let dialer = ClientDialer::new(Arc::new(SimulatedNetwork), roots, &clock, Alpn::Http1);
         Self {
-            way: Way::Tls(dialer),
+            way: Way::Tls(dialer(shared, server_ca)),
             token,
             bootstrap_secret: None,
             shared: shared.clone(),
@@ -183,7 +180,11 @@ impl Client {
 
     async fn stream(&self, host: &str) -> std::io::Result<BoxedStream> {
         match &self.way {
-            Way::Tls(dialer) => Ok(Box::new(dialer.dial(&format!("{host}:{HTTPS_PORT}")).await?)),
+            Way::Tls(original) => {
+                let copied_again =
+                    server_ca_if_outdated(&self.shared, host).map(|server_ca| dialer(&self.shared, &server_ca));
+                Ok(Box::new(copied_again.as_ref().unwrap_or(original).dial(&format!("{host}:{HTTPS_PORT}")).await?))
+            }
             Way::Loopback => SimulatedNetwork.connect(&format!("127.0.0.1:{HTTP_PORT}")).await,
         }
     }
@@ -203,6 +204,21 @@ impl Client {
         }
         self.connections.get_mut(host).ok_or_else(|| Lost::NotSent("the connection is gone".into()))
     }
+}
+
+/// A copy of `server-ca.pem` survives two replacements of the server CA (docs/rotation.md). After a third, clients copy the file again.
+fn server_ca_if_outdated(shared: &Shared, host: &str) -> Option<String> {
+    const REPLACEMENTS_MAX: u64 = 2;
+    let applied = shared.servers.get(host)?.context()?.replica.state();
+    let roots = applied.state.roots(Ca::Server);
+    let is_outdated = roots.activation() > 1 + REPLACEMENTS_MAX;
+    is_outdated.then(|| pem::encode_certificates(roots.bundle().iter().map(|root| &root.made.certificate)))
+}
+
+fn dialer(shared: &Shared, server_ca: &str) -> ClientDialer {
+    let clock = shared.clock.clone();
+    let roots = ServerRoots::from_pem(server_ca).expect("the servers write roots that can be read");
+    ClientDialer::new(Arc::new(SimulatedNetwork), roots, &TlsClock::new(move || clock.now()), Alpn::Http1)
 }
 
 /// An agent's answer without the leaf's own key, which alone may be in it.

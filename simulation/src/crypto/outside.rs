@@ -24,7 +24,10 @@ use rand::RngExt;
 use tokio::time::sleep;
 
 use super::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry};
-use crate::random::{Seed, Stream};
+use crate::{
+    random::{Seed, Stream},
+    world::shared::Shared,
+};
 
 /// Its name in root records.
 pub const OUTSIDE: &str = "outside";
@@ -39,18 +42,25 @@ const HANGS_ONE_IN: u32 = 40;
 pub struct OutsideProvider {
     maker: SeededKeyMaker,
     inside: Mutex<Inside>,
+    shared: Arc<Shared>,
 }
 
 struct Inside {
     keys: BTreeMap<KeyId, SecretKey>,
+    roots: BTreeMap<KeyId, NewRoot>,
     random: Stream,
 }
 
 impl OutsideProvider {
     /// The one of a world. Its keys are noted: none of them is found anywhere.
-    pub fn new(seed: Seed, registry: KeyRegistry) -> Self {
-        let inside = Inside { keys: BTreeMap::new(), random: seed.stream("the outside provider") };
-        Self { maker: SeededKeyMaker::new(seed, &ProcessStart::new(OUTSIDE, 0), registry), inside: Mutex::new(inside) }
+    pub fn new(seed: Seed, registry: KeyRegistry, shared: Arc<Shared>) -> Self {
+        let inside =
+            Inside { keys: BTreeMap::new(), roots: BTreeMap::new(), random: seed.stream("the outside provider") };
+        Self {
+            maker: SeededKeyMaker::new(seed, &ProcessStart::new(OUTSIDE, 0), registry),
+            inside: Mutex::new(inside),
+            shared,
+        }
     }
 
     fn inside(&self) -> MutexGuard<'_, Inside> {
@@ -90,6 +100,11 @@ impl CaProvider for OutsideProvider {
     fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
             self.answer().await?;
+            // Like a Vault mount that still has the root, it offers each revoked root once more.
+            let revoked = self.shared.book().revoked_roots.pop();
+            if let Some(root) = revoked.and_then(|id| self.inside().roots.get(&id).cloned()) {
+                return Ok(root);
+            }
             let key = self.maker.make(request.key_kind)?;
             let signer: Arc<dyn Signer> = self.maker.signer(&key)?;
             let mut serial = [0; 20];
@@ -99,7 +114,7 @@ impl CaProvider for OutsideProvider {
             let signed = make_root(&*signer, &profile).map_err(certificate_error)?;
             let id = signer.public_key().id;
             self.inside().keys.insert(id, key);
-            Ok(NewRoot {
+            let root = NewRoot {
                 id,
                 provider: OUTSIDE.into(),
                 certificate: signed.der,
@@ -108,7 +123,9 @@ impl CaProvider for OutsideProvider {
                 not_before: signed.facts.not_before,
                 not_after: signed.facts.not_after,
                 sealed_key: None,
-            })
+            };
+            self.inside().roots.insert(id, root.clone());
+            Ok(root)
         }
         .boxed()
     }

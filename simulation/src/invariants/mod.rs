@@ -36,6 +36,7 @@ mod published_before_used;
 pub mod received;
 mod rejected_changes_nothing;
 mod renewals_part;
+mod revoked_root_stays_revoked;
 mod rotation_resumes;
 mod same_index_same_state;
 mod secondary_is_honest;
@@ -148,6 +149,7 @@ impl Datacenter {
             Box::new(stale_leader_harmless::StaleLeaderHarmless),
             Box::new(published_before_used::PublishedBeforeUsed),
             Box::new(partners_get_time::PartnersGetTime::default()),
+            Box::new(revoked_root_stays_revoked::RevokedRootStaysRevoked::default()),
             Box::new(log_is_complete::LogIsComplete::default()),
             Box::new(same_index_same_state::SameIndexSameState::new(shared.seed)),
             Box::new(rejected_changes_nothing::RejectedChangesNothing::default()),

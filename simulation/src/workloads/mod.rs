@@ -31,7 +31,7 @@ pub(crate) use self::handshake::LeafKey;
 pub(crate) use self::{agent::beside_agent, book::Book, convergence::what_differs, large_records::ENVELOPE_BYTES};
 pub use self::{
     book::Leaf,
-    progress::{is_at_rest, is_formed, is_live, stand_alone, standing},
+    progress::{check_at_rest, check_live, check_stands_alone, is_formed, standing},
 };
 use crate::{
     client::Client,

@@ -14,6 +14,7 @@ use carrack_roles::server::context::Context;
 use super::{agent::has_come_back, book::Book, convergence::not_converged, tokens::pods::is_orphan};
 use crate::world::{
     agent::AgentHost,
+    datacenter_name,
     server::{Phase, Server},
     shared::Shared,
 };
@@ -27,25 +28,38 @@ pub fn is_formed(shared: &Shared) -> bool {
     shared.book().is_formed
 }
 
-/// Whether every secondary has issued without the primary, or has given the reason why it cannot.
-pub fn stand_alone(shared: &Shared) -> bool {
-    datacenters(shared).skip(1).all(|secondary| shared.book().stood_alone.contains(&secondary))
+/// Fails with `unmet` unless the condition holds.
+fn require(holds: bool, unmet: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(unmet()) }
 }
 
-/// Whether the healed core of every datacenter has elected a leader, and the operator has read and written there since.
-pub fn is_live(shared: &Shared) -> bool {
-    datacenters(shared)
-        .all(|datacenter| shared.book().has_proved_life.contains(&datacenter) && leaders(shared, datacenter) == 1)
+/// Checks that every secondary has issued without the primary, or has given the reason why it cannot.
+pub fn check_stands_alone(shared: &Shared) -> Result<(), String> {
+    let lacking = datacenters(shared).skip(1).find(|secondary| !shared.book().stood_alone.contains(secondary));
+    lacking.map_or(Ok(()), |it| Err(format!("{} has neither issued nor given a valid reason", datacenter_name(it))))
 }
 
-/// Whether nothing is left to do: every running member has applied the whole log, every job is done, certificates are renewed, no rotation is
-/// under way, and every secondary has the primary's tables.
-pub fn is_at_rest(shared: &Shared) -> bool {
-    shared.open_jobs() == 0
-        && shared.book().has_read_registers
-        && datacenters(shared).all(|datacenter| rests(shared, datacenter))
-        && not_converged(shared).is_empty()
-        && agents(shared).all(|agent| agent_rests(shared, agent))
+/// Checks that the healed core of every datacenter has one leader, and that the operator has read and written there since.
+pub fn check_live(shared: &Shared) -> Result<(), String> {
+    datacenters(shared).try_for_each(|datacenter| {
+        check_one_leader(shared, datacenter)?;
+        let book = shared.book();
+        require(book.has_proved_life.contains(&datacenter), || {
+            let error = book.life_errors.get(&datacenter).map_or("no request has completed", String::as_str);
+            format!("the operator has not written and read a policy in {}: {error}", datacenter_name(datacenter))
+        })
+    })
+}
+
+/// Checks that nothing is left to do: every running member has applied the whole log, every job is done, certificates are renewed, no rotation
+/// is in progress, and every secondary has the primary's tables.
+pub fn check_at_rest(shared: &Shared) -> Result<(), String> {
+    require(shared.open_jobs() == 0, || "the operator has unfinished jobs".into())?;
+    require(shared.book().has_read_registers, || "the clients have not read the registers".into())?;
+    datacenters(shared).try_for_each(|datacenter| check_datacenter_rests(shared, datacenter))?;
+    not_converged(shared).into_iter().next().map_or(Ok(()), Err)?;
+    let restless = agents(shared).find(|agent| !agent_rests(shared, agent));
+    restless.map_or(Ok(()), |agent| Err(format!("the agent {} has not reconnected and passed its checks", agent.host)))
 }
 
 fn agents(shared: &Shared) -> impl Iterator<Item = &Arc<AgentHost>> {
@@ -61,15 +75,16 @@ fn agent_rests_by(book: &Book, agent: &AgentHost) -> bool {
     book.rested_agents.contains(&(agent.host.clone(), agent.starts()))
 }
 
-fn rests(shared: &Shared, datacenter: usize) -> bool {
+fn check_datacenter_rests(shared: &Shared, datacenter: usize) -> Result<(), String> {
+    let require = |holds, unmet: &str| require(holds, || format!("in {}, {unmet}", datacenter_name(datacenter)));
     let expected: Vec<&Arc<Server>> =
         shared.servers_of(datacenter).filter(|server| server.belongs() && server.is_core()).collect();
     let running: Vec<_> = expected.iter().filter_map(|server| server.context()).collect();
     // Rotations take longest.
     let are_rotated = running.iter().all(|context| is_rotated(&context.replica.state().state));
-    if running.len() < expected.len() || !are_rotated || leaders(shared, datacenter) != 1 {
-        return false;
-    }
+    require(running.len() == expected.len(), "a server is not running")?;
+    require(are_rotated, "a rotation or the response to a compromise is unfinished")?;
+    check_one_leader(shared, datacenter)?;
     // The leader deletes the tokens of pods whose service accounts are gone.
     let has_orphan = |context: &Arc<Context>| {
         let state = &context.replica.state().state;
@@ -77,13 +92,18 @@ fn rests(shared: &Shared, datacenter: usize) -> bool {
         let mut tokens = state.acl().tokens().filter(|token| token.expires_at.is_none_or(|end| end > state.now()));
         tokens.any(|token| is_orphan(&shared.kubernetes, datacenter, &token.description))
     };
-    if shared.scenario.has_pods() && running.iter().any(has_orphan) {
-        return false;
-    }
+    require(
+        !(shared.scenario.has_pods() && running.iter().any(has_orphan)),
+        "a deleted service account still has a token",
+    )?;
     let statuses: Vec<_> = running.iter().map(|context| context.replica.status()).collect();
     let last = statuses.iter().filter_map(|status| status.last_log).max();
-    statuses.iter().all(|status| status.last_log == last && Some(status.applied) == last)
-        && running.iter().all(|context| has_renewed(shared, context))
+    let is_applied = statuses.iter().all(|status| status.last_log == last && Some(status.applied) == last);
+    require(is_applied, "a server has not applied the whole log")?;
+    require(
+        running.iter().all(|context| has_renewed(shared, context)),
+        "a server has not renewed its issuer or its certificate",
+    )
 }
 
 /// Whether every rotation has come to its end (the liveness of `rotation_resumes`). One waits while nothing may be issued. The leader is done
@@ -110,10 +130,11 @@ fn has_renewed(shared: &Shared, context: &Context) -> bool {
         && certificate.is_some_and(|certificate| is_young(certificate.not_before, certificate.not_after))
 }
 
-fn leaders(shared: &Shared, datacenter: usize) -> usize {
+fn check_one_leader(shared: &Shared, datacenter: usize) -> Result<(), String> {
     let contexts =
         shared.servers_of(datacenter).filter(|server| server.is_core()).filter_map(|server| server.context());
-    contexts.filter(|context| context.replica.subscribe().borrow().role == Role::Leader).count()
+    let leaders = contexts.filter(|context| context.replica.subscribe().borrow().role == Role::Leader).count();
+    require(leaders == 1, || format!("{} has {leaders} leaders", datacenter_name(datacenter)))
 }
 
 /// The state of every server and agent, to find the cause of a violation.

@@ -100,7 +100,7 @@ impl World {
         let agents = agents(&scenario, &clock);
         let shared = Arc::new(Shared::new(scenario, clock, servers, agents, keep));
         let keys = KeyRegistry::default();
-        let outside = Arc::new(OutsideProvider::new(seed, keys.clone()));
+        let outside = Arc::new(OutsideProvider::new(seed, keys.clone(), shared.clone()));
         for server in shared.servers.values() {
             let (server, shared, keys) = (server.clone(), shared.clone(), keys.clone());
             let (host, outside) = (server.host.clone(), outside.clone());
@@ -112,6 +112,7 @@ impl World {
         }
         workloads::hosts(&mut sim, &shared);
         lengthen_wan(&sim, &shared);
+        network::delay_server_links(&sim, &shared);
         let injector = Injector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
         Self { sim, shared, injector, invariants, roles: Roles::default(), random: seed.stream("driver") }
@@ -129,7 +130,10 @@ impl World {
         let first = host_name(PRIMARY, "a");
         self.shared.servers[&first].will_bootstrap();
         self.shared.order(Order::Start(first));
-        let formed = self.until("the datacenters form", FORMED_WITHIN * self.slowness(), workloads::is_formed);
+        let check_formed = |shared: &Shared| {
+            workloads::is_formed(shared).then_some(()).ok_or_else(|| "a first server does not vote or issue".into())
+        };
+        let formed = self.until("the datacenters form", FORMED_WITHIN * self.slowness(), check_formed);
         if formed {
             self.live_through_faults();
         }
@@ -162,7 +166,11 @@ impl World {
         self.injector.lose_primary(&mut self.sim, asleep);
         self.shared.set_stage(Stage::Alone);
         let within = ALONE_WITHIN * self.slowness();
-        self.until("every secondary issues without the primary, or says why not", within, workloads::stand_alone);
+        self.until(
+            "every secondary issues without the primary, or says why not",
+            within,
+            workloads::check_stands_alone,
+        );
     }
 
     /// Faults end; a majority is healed, in half of the worlds the rest stays away for ever; then everything comes to rest.
@@ -172,12 +180,12 @@ impl World {
         self.shared.set_stage(Stage::Proving);
         let timeouts = self.shared.scenario.raft.election_timeout_max * 10;
         let rested = timeouts + RESTED_WITHIN * self.slowness();
-        if self.until("the healed core elects, writes and reads", rested, workloads::is_live) {
+        if self.until("the healed core elects, writes and reads", rested, workloads::check_live) {
             self.shared.set_stage(Stage::Resting);
             self.until(
                 "every member has applied everything and nothing is left to do",
                 DONE_WITHIN * self.slowness(),
-                workloads::is_at_rest,
+                workloads::check_at_rest,
             );
         }
     }
@@ -187,17 +195,18 @@ impl World {
     }
 
     /// Steps until a condition holds; that it never does is a violation of liveness.
-    fn until(&mut self, what: &str, within: Duration, mut holds: impl FnMut(&Shared) -> bool) -> bool {
+    fn until(&mut self, what: &str, within: Duration, check: impl Fn(&Shared) -> Result<(), String>) -> bool {
         let deadline = self.sim.elapsed() + within;
         while self.shared.holds() {
             self.step();
             self.injector.look_after(&mut self.sim);
-            if holds(&self.shared) {
-                return true;
-            }
+            let Err(unmet) = check(&self.shared) else { return true };
             if self.sim.elapsed() > deadline {
                 let standing = workloads::standing(&self.shared);
-                self.shared.violate("liveness", format!("not within {} s: {what}; {standing}", within.as_secs()));
+                self.shared.violate(
+                    "liveness",
+                    format!("not within {} s: {what}; unmet: {unmet}; {standing}", within.as_secs()),
+                );
             }
         }
         false

@@ -132,6 +132,12 @@ impl Prover {
             let host = any_server(&self.shared, self.datacenter, &mut self.random);
             let body = json!({"Name": name, "Rules": ""});
             let written = self.client.call(&host, put("/v1/acl/policy", Some(body))).await;
+            let outcome =
+                written.as_ref().map_or_else(ToString::to_string, |answer| format!("status {}", answer.status));
+            self.shared
+                .book()
+                .life_errors
+                .insert(self.datacenter, format!("the last write to {host} returned {outcome}"));
             if written.is_ok_and(|answer| answer.is_success()) {
                 let path = format!("/v1/acl/policy/name/{name}?consistent");
                 let call = Call { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };

@@ -1,15 +1,45 @@
 //! The disk of a server that was removed from the primary turns out to be in other hands.
 
 use carrack_authority::{id::NodeId, levels::COMPROMISE};
-use serde_json::json;
+use rand::RngExt;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{IS_REFUSED, Operator};
-use crate::{client::Answer, faults::Target, world::PRIMARY};
+use crate::{client::Answer, crypto::outside::OUTSIDE, faults::Target, world::PRIMARY};
 
 impl Operator {
-    /// Revokes the server that was removed last; where there is none, he removes one first.
+    /// Revokes a server. In half of the runs, the root is moved to the outside provider first. Afterwards the tainted roots are revoked, and
+    /// the next rotation gives the provider the chance to offer one of them again.
     pub(super) async fn revoke_server(&mut self, deadline: Instant) -> Result<(), String> {
+        let to_outside = json!({"Provider": OUTSIDE});
+        if !self.random.random_ratio(1, 2) || self.begin_rotation(PRIMARY, to_outside.clone(), deadline).await.is_err()
+        {
+            return self.revoke_removed_server(deadline).await;
+        }
+        self.settled_ca_status(deadline).await?;
+        self.revoke_removed_server(deadline).await?;
+        let status = self.settled_ca_status(deadline).await?;
+        for root in status["Roots"].as_array().into_iter().flatten().filter(|root| root["Tainted"].is_string()) {
+            let (path, body) = ("/v1/carrack/ca/root-revocation", json!({"RootID": root["ID"], "Force": true}));
+            let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+            self.until_answered(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
+        }
+        self.begin_rotation(PRIMARY, to_outside, deadline).await
+    }
+
+    /// Waits until no rotation and no response to a compromise is in progress.
+    async fn settled_ca_status(&mut self, deadline: Instant) -> Result<Value, String> {
+        let is_settled = |answer: &Answer| {
+            answer.is_success()
+                && answer.json()["Rotation"].is_null()
+                && answer.json()["CompromisedServers"] == json!([])
+        };
+        Ok(self.until_answered(PRIMARY, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?.json())
+    }
+
+    /// Revokes the server that was removed last, after removing one if necessary.
+    async fn revoke_removed_server(&mut self, deadline: Instant) -> Result<(), String> {
         if self.removed_last()?.is_none() {
             if self.shared.members(PRIMARY).len() < 4 {
                 self.add_server(PRIMARY, deadline).await?;

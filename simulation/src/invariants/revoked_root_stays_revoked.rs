@@ -1,0 +1,67 @@
+//! From feature level 3, a root that was revoked or tainted is never prepared or activated again, whatever its provider offers.
+//! Source: docs/rotation.md, "Banned root keys".
+
+use std::collections::BTreeSet;
+
+use carrack_authority::{
+    Command, Outcome,
+    id::KeyId,
+    levels::BANNED_ROOT_KEYS,
+    root::{Ca, RootPhase},
+};
+
+use super::{Invariant, Scene, seen::Applied};
+use crate::world::PRIMARY;
+
+const NAME: &str = "revoked_root_stays_revoked";
+
+/// Keeps its own list of banned roots, from the commands and taints that it sees.
+#[derive(Default)]
+pub(super) struct RevokedRootStaysRevoked(BTreeSet<KeyId>);
+
+impl Invariant for RevokedRootStaysRevoked {
+    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+        if scene.datacenter != PRIMARY {
+            return;
+        }
+        if applied.before.supports(BANNED_ROOT_KEYS) {
+            self.0.extend(applied.after.tainted_roots().map(|tainted| tainted.root));
+            for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
+                if let (Command::RevokeRoot { root, .. }, Outcome::Done) = (&proposal.command, outcome) {
+                    self.0.insert(*root);
+                    scene.shared.book().revoked_roots.push(*root);
+                }
+            }
+        }
+        let bundle = applied.after.roots(Ca::Mesh).bundle();
+        if let Some(root) =
+            bundle.iter().find(|root| root.phase != RootPhase::Retired && self.0.contains(&root.made.id))
+        {
+            let (index, id, phase) = (applied.index, root.made.id, root.phase.as_str());
+            scene.shared.violate(NAME, format!("after entry {index}, the revoked or tainted root {id} is {phase}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariants::testing::{
+        Trial, applied,
+        roots::{root, state},
+    };
+
+    #[test]
+    fn a_banned_root_may_only_be_retired() {
+        let (banned, active) = (KeyId([1; 20]), KeyId([2; 20]));
+        let check = |phase| {
+            let after = state([root(banned, phase, 1, 1), root(active, RootPhase::Active, 2, 3)], Vec::new());
+            let trial = Trial::new();
+            RevokedRootStaysRevoked([banned].into())
+                .decided(&trial.scene(), &Applied { after, ..applied("a", 6, &[], &[]) });
+            trial
+        };
+        check(RootPhase::Retired).expect_good();
+        check(RootPhase::Prepared).expect_broken(NAME);
+    }
+}
