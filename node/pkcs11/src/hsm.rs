@@ -80,7 +80,7 @@ impl Hsm {
         self.of(&public)
     }
 
-    /// The private key of this public key, whoever made it: searched by the key itself, then by its id as CKA_ID.
+    /// The private key of this public key, whoever made it: searched by its id as CKA_ID, then by the key itself.
     ///
     /// The key signs once here, which proves that it is the one.
     pub fn of(&self, key: &PublicKey) -> Result<HsmKey, HsmError> {

@@ -86,7 +86,7 @@ impl Module {
         }
         let ended = self.context.clone().finalize();
         let started = initialize(&self.context);
-        tracing::warn!(path = %self.path.display(), ?ended, ?started, "a PKCS#11 module that no longer worked is started anew");
+        tracing::warn!(path = %self.path.display(), finalized = ended.is_ok(), initialized = started.is_ok(), "a PKCS#11 module that no longer worked is started anew");
         self.is_broken.store(started.is_err(), Ordering::Relaxed);
     }
 

@@ -11,6 +11,7 @@ use cryptoki::{
 };
 
 use crate::{
+    code,
     error::HsmError,
     public, signature,
     token::{Failure, Opened},
@@ -18,6 +19,9 @@ use crate::{
 
 /// How many objects with one label or CKA_ID are looked at.
 const OBJECTS_MAX: usize = 16;
+
+/// How many keys of one class are compared on a token that cannot search by key value. A YubiHSM 2 holds 256 objects.
+const LISTED_KEYS_MAX: usize = 1024;
 
 /// What a key signs to prove its public half. It is the beginning of no X.509 structure.
 const PROOF: &[u8] = b"carrack: this private key belongs to its public key";
@@ -44,11 +48,14 @@ pub(crate) fn labelled(opened: &Opened, label: &str) -> Result<Option<ObjectHand
 /// The public key of a private one: as its own object tells it, or as a public object with its CKA_ID or its label does.
 pub(crate) fn public_of(opened: &Opened, private: ObjectHandle) -> Result<Option<PublicKey>, Failure> {
     let session = &opened.session;
-    let kind = session.get_attributes(private, &[AttributeType::KeyType])?;
+    let kind = key_type(session, private)?;
     let mut tellers = vec![private];
     for shared in links(session, private)? {
-        let wanted = [&[Attribute::Class(ObjectClass::PUBLIC_KEY), shared], kind.as_slice()].concat();
-        tellers.extend(objects(session, &wanted)?);
+        for object in objects(session, &[Attribute::Class(ObjectClass::PUBLIC_KEY), shared])? {
+            if key_type(session, object)? == kind {
+                tellers.push(object);
+            }
+        }
     }
     let mut not_accepted = None;
     for teller in tellers {
@@ -63,31 +70,64 @@ pub(crate) fn public_of(opened: &Opened, private: ObjectHandle) -> Result<Option
     not_accepted.map_or(Ok(None), |error| Err(error.into()))
 }
 
-/// The private key of a public one.
+/// The private key of a public one. Tries the CKA_ID that carrack assigns, then a search by key value, then a list of all keys.
+///
+/// Only the second step searches by other attributes than class, ID and label, which are all that a YubiHSM supports.
 fn private_of(opened: &Opened, key: &PublicKey) -> Result<Option<ObjectHandle>, Failure> {
     let session = &opened.session;
-    let mut signs = Vec::new();
-    for known in public::searches(key) {
-        for object in objects(session, std::slice::from_ref(&known))? {
-            signs.extend(links(session, object)?);
-        }
-        signs.push(known);
+    if let Some(private) = linked_private(opened, key, Attribute::Id(key.id.0.into()))? {
+        return Ok(Some(private));
     }
-    signs.push(Attribute::Id(key.id.0.into()));
-    let kind = Attribute::KeyType(public::key_type(key.kind));
-    let mut seen = Vec::new();
-    for sign in signs {
-        for private in objects(session, &[Attribute::Class(ObjectClass::PRIVATE_KEY), kind.clone(), sign])? {
-            if seen.contains(&private) {
-                continue;
-            }
-            if is_pair(opened, private, key)? {
+    let by_value = public::searches(key).into_iter().map(|value| (value, true));
+    let by_class = [ObjectClass::PUBLIC_KEY, ObjectClass::PRIVATE_KEY].map(|class| (Attribute::Class(class), false));
+    for (wanted, is_optional) in by_value.chain(by_class) {
+        let found = session.iter_objects(&[wanted]).and_then(|found| found.take(LISTED_KEYS_MAX).collect());
+        let found: Vec<ObjectHandle> = match found {
+            Err(error) if is_optional && !code::is_lost(&error) => continue,
+            found => found?,
+        };
+        for object in found {
+            if let Some(private) = private_of_object(opened, key, object)? {
                 return Ok(Some(private));
             }
-            seen.push(private);
         }
     }
     Ok(None)
+}
+
+/// The private half of `object`, if `object` holds `key`. A token may ignore a search attribute and return unrelated objects.
+fn private_of_object(opened: &Opened, key: &PublicKey, object: ObjectHandle) -> Result<Option<ObjectHandle>, Failure> {
+    let session = &opened.session;
+    match public::read(session, object) {
+        Ok(Some(Ok(found))) if found == *key => {}
+        Err(error) if code::is_lost(&error) => return Err(error.into()),
+        // Another application's unreadable key must not hide this one.
+        _ => return Ok(None),
+    }
+    if session.get_attributes(object, &[AttributeType::Class])? == [Attribute::Class(ObjectClass::PRIVATE_KEY)] {
+        return Ok(is_pair(opened, object, key)?.then_some(object));
+    }
+    for link in links(session, object)? {
+        if let Some(private) = linked_private(opened, key, link)? {
+            return Ok(Some(private));
+        }
+    }
+    Ok(None)
+}
+
+/// The private key that has this CKA_ID or CKA_LABEL and belongs to `key`.
+fn linked_private(opened: &Opened, key: &PublicKey, link: Attribute) -> Result<Option<ObjectHandle>, Failure> {
+    let kind = [Attribute::KeyType(public::key_type(key.kind))];
+    for private in objects(&opened.session, &[Attribute::Class(ObjectClass::PRIVATE_KEY), link])? {
+        if key_type(&opened.session, private)? == kind && is_pair(opened, private, key)? {
+            return Ok(Some(private));
+        }
+    }
+    Ok(None)
+}
+
+fn key_type(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, Error> {
+    session.get_attributes(object, &[AttributeType::KeyType])
 }
 
 /// The private key of a public one, which must be there.

@@ -18,11 +18,10 @@ pub(crate) const fn mechanism(kind: KeyKind) -> Mechanism<'static> {
     }
 }
 
-/// The attributes of the public half.
+/// The attributes of the public half. CKA_PRIVATE keeps the token's default: AWS CloudHSM accepts only true, and YubiHSM only false.
 pub(crate) fn public(kind: KeyKind, label: &str, id: &[u8]) -> Vec<Attribute> {
     let mut attributes = vec![
         Attribute::Token(true),
-        Attribute::Private(false),
         Attribute::Label(label.into()),
         Attribute::Id(id.into()),
         Attribute::Verify(true),

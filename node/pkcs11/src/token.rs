@@ -116,7 +116,9 @@ impl Token {
         let context = self.module.context();
         let info = context.get_token_info(slot).map_err(|error| self.refused(&error))?;
         check_length(pin, info.min_pin_length(), info.max_pin_length()).map_err(malformed)?;
-        let session = context.open_ro_session(slot).map_err(|error| self.refused(&error))?;
+        // Some modules open only read-write sessions.
+        let session = context.open_ro_session(slot).or_else(|error| context.open_rw_session(slot).map_err(|_| error));
+        let session = session.map_err(|error| self.refused(&error))?;
         if let Err(error) = enter(&session, pin) {
             self.module.saw(&error);
             let error = not_entered(self.shown(), &error);

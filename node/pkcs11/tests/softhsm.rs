@@ -444,3 +444,26 @@ fn several_threads_sign_with_several_keys_of_two_tokens() {
         });
     });
 }
+
+#[test]
+fn keys_are_generated_and_found_with_the_restrictions_of_cloudhsm_and_yubihsm() {
+    alone(&["roots"], "", |directory| {
+        let (source, module) = (directory.join("restricted_token.c"), directory.join("restricted_token.so"));
+        fs::write(&source, include_str!("restricted_token.c")).unwrap();
+        let wrapped = format!("-DMODULE=\"{MODULE}\"");
+        run(Command::new("cc").args(["-shared", "-fPIC", &wrapped, "-o"]).args([&module, &source]).arg("-ldl"));
+        let (elliptic, _, elliptic_key) = key_files(directory, "elliptic", &P384);
+        import(&elliptic, "elliptic", "000a", &[]);
+        let (rsa, _, rsa_key) = key_files(directory, "rsa", &RSA);
+        import(&rsa, "rsa", "000b", &["--no-public-key"]);
+
+        let hsm = Hsm::open(&Place { module, ..place("roots") }).unwrap();
+        let generated = hsm.make("generated", KeyKind::EcP256).unwrap().public_key().clone();
+        for (label, key) in [("generated", generated), ("elliptic", elliptic_key), ("rsa", rsa_key)] {
+            assert_eq!(hsm.find(label).unwrap().unwrap().public_key(), &key);
+            assert_signs(&hsm.of(&key).unwrap());
+        }
+        let (_, _, absent) = key_files(directory, "absent", &P256);
+        assert!(matches!(hsm.of(&absent), Err(HsmError::NoKey { .. })));
+    });
+}
