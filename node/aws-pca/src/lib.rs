@@ -6,6 +6,8 @@ mod delete;
 #[cfg(feature = "sdk")]
 mod error;
 #[cfg(feature = "sdk")]
+mod http_client;
+#[cfg(feature = "sdk")]
 mod issue;
 #[cfg(feature = "sdk")]
 mod key_algorithm;

@@ -54,6 +54,11 @@ impl PrivateCa {
         }
     }
 
+    /// Performs the read-only first step of [`Self::make_root`], which checks the endpoint, the credentials and the permission to list CAs.
+    pub async fn check_access(&self, name: &str, trust_domain: &str) -> Result<(), AwsError> {
+        self.find(name, &common_name(name, trust_domain)).await.map(drop)
+    }
+
     /// The CA whose subject has this common name, unless it is deleted or was never made.
     pub async fn of_common_name(&self, common_name: &str) -> Result<Option<String>, AwsError> {
         self.find(common_name, common_name).await

@@ -1,18 +1,19 @@
 //! The connection to AWS Private CA, and what it says about one CA.
 
-use std::{error::Error as _, net::IpAddr, time::Duration};
+use std::{error::Error as _, time::Duration};
 
 use aws_config::{BehaviorVersion, Region, retry::RetryConfig, timeout::TimeoutConfig};
 use aws_credential_types::provider::{ProvideCredentials, error::CredentialsError};
 use aws_sdk_acmpca::{
     Client,
-    types::{CertificateAuthority, CertificateAuthorityStatus},
+    types::{CertificateAuthority, CertificateAuthorityStatus, CertificateAuthorityUsageMode},
 };
 use tokio::time::timeout;
 
 use crate::{
     KeyAlgorithm, Settings,
     error::{AwsError, causes, failed},
+    http_client::{ProxySelector, host, is_loopback},
 };
 
 /// How long AWS' variables, profile, container and machine are asked for the region, and then for credentials: a machine outside of AWS
@@ -52,6 +53,7 @@ impl PrivateCa {
         let retries = RetryConfig::standard().with_max_attempts(ATTEMPTS_MAX).with_initial_backoff(FIRST_RETRY_AFTER);
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).timeout_config(timeouts.build()).retry_config(retries);
+        loader = loader.http_client(ProxySelector::from_env());
         if let Some(region) = settings.region() {
             loader = loader.region(Region::new(region));
         }
@@ -83,6 +85,11 @@ impl PrivateCa {
         Ok(Certificate { pem, chain_pem: answer.certificate_chain.unwrap_or_default(), key })
     }
 
+    /// Whether the CA is in short-lived certificate mode, in which AWS limits every certificate to seven days.
+    pub async fn is_short_lived(&self, arn: &str) -> Result<bool, AwsError> {
+        Ok(self.describe(arn).await?.usage_mode() == Some(&CertificateAuthorityUsageMode::ShortLivedCertificate))
+    }
+
     /// The key of a CA that can sign.
     pub(crate) async fn active_key(&self, arn: &str) -> Result<KeyAlgorithm, AwsError> {
         let ca = self.describe(arn).await?;
@@ -101,13 +108,7 @@ impl PrivateCa {
 
 /// Whether the endpoint has TLS, or lies on this machine.
 fn is_secure(endpoint: &str) -> bool {
-    let Some(rest) = endpoint.strip_prefix("http://") else { return endpoint.starts_with("https://") };
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let host = match authority.rsplit_once(':') {
-        Some((host, port)) if port.parse::<u16>().is_ok() => host,
-        _ => authority,
-    };
-    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    endpoint.starts_with("https://") || (endpoint.starts_with("http://") && is_loopback(&host(endpoint)))
 }
 
 /// Where there are none, the SDK lists all places where it looked: a heading, then each on a line.

@@ -49,3 +49,16 @@ fn an_endpoint_elsewhere_without_tls_is_refused_before_anything_is_sent() {
         assert!(matches!(error, AwsError::InsecureEndpoint), "{error}");
     });
 }
+
+#[test]
+fn a_loopback_endpoint_is_never_reached_through_a_proxy() {
+    let proxy = Service::start();
+    let url = proxy.settings().endpoint.unwrap();
+    let variables = ["HTTP_PROXY", "http_proxy", "ALL_PROXY"].map(|name| (name, url.as_str()));
+    alone("credentials::a_loopback_endpoint_is_never_reached_through_a_proxy", &variables, async || {
+        let service = Service::start();
+        service.client().await.check_access("root", "mesh.example").await.unwrap();
+        assert_eq!(service.calls("ListCertificateAuthorities"), 1);
+    });
+    assert_eq!(proxy.calls("ListCertificateAuthorities"), 0);
+}

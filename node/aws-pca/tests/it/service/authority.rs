@@ -16,6 +16,7 @@ type Refusal = (&'static str, String);
 pub(crate) struct Authority {
     arn: String,
     pub(crate) status: String,
+    pub(crate) usage_mode: &'static str,
     pub(crate) tags: Value,
     pub(crate) certificate: Option<String>,
     /// The certificates above its own.
@@ -39,6 +40,7 @@ impl Authority {
         Self {
             arn: arn.into(),
             status: "CREATING".into(),
+            usage_mode: "GENERAL_PURPOSE",
             tags: tags.clone(),
             certificate: None,
             chain: None,
@@ -55,6 +57,7 @@ impl Authority {
             "Arn": self.arn,
             "Type": "ROOT",
             "Status": self.status,
+            "UsageMode": self.usage_mode,
             "CertificateAuthorityConfiguration": self.configuration,
         })
     }

@@ -10,7 +10,7 @@ use carrack_authority::{
     id::KeyId,
     key::{Der, KeyKind},
     root::{Bridge, NewRoot, Root},
-    time::Timestamp,
+    time::{Timestamp, span},
     x509::{
         CertificateFacts, SignedCertificate,
         chain::{check_bridge, check_issuer},
@@ -31,6 +31,9 @@ use crate::provider::{
 
 /// A certificate must not end after its CA, whose end AWS counts by its own clock.
 const BEFORE_THE_END: Duration = Duration::from_secs(60);
+
+/// The longest issuer lifetime in short-lived certificate mode: AWS allows seven days, and backdates a certificate by one hour.
+const SHORT_LIVED_TTL_MAX: Duration = Duration::from_hours(7 * 24 - 1);
 
 /// See the module.
 pub(super) struct AwsProvider {
@@ -65,6 +68,24 @@ impl AwsProvider {
         self.client().await?.certificate(arn).await.map_err(|error| self.failed(&error))
     }
 
+    async fn is_short_lived(&self, arn: &str) -> Result<bool, ProviderError> {
+        self.client().await?.is_short_lived(arn).await.map_err(|error| self.failed(&error))
+    }
+
+    /// Checks that the CA can be the next root, and can sign issuers with the configured lifetime.
+    async fn adopt(&self, arn: &str, request: &RootRequest) -> Result<NewRoot, ProviderError> {
+        let (_, intermediate_ttl) = request.lives_below;
+        if intermediate_ttl > SHORT_LIVED_TTL_MAX && self.is_short_lived(arn).await? {
+            return Err(self.refused(format!(
+                "the CA {arn} is in short-lived certificate mode, which limits certificates to 7 days, but IntermediateCertTTL is {}; use \
+                 a general-purpose CA, or set IntermediateCertTTL to {} or less",
+                span(intermediate_ttl),
+                span(SHORT_LIVED_TTL_MAX)
+            )));
+        }
+        self.check(&self.certificate(arn).await?, request)
+    }
+
     fn first(&self, text: &str) -> Result<SignedCertificate, ProviderError> {
         let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
         let der = found.ok_or_else(|| self.refused("AWS answers without a certificate".into()))?;
@@ -87,6 +108,25 @@ impl AwsProvider {
         let (key, ends) = (self.algorithm(request.key_kind)?, system_time(request.now.plus(request.ttl)));
         let made = self.client().await?.make_root(&request.name, key, request.trust_domain.as_str(), ends).await;
         made.map(Some).map_err(|error| self.failed(&error))
+    }
+
+    /// AWS Private CA has no dry run, and IAM policies may depend on the ARN and tags of a CA that does not exist yet.
+    fn unchecked_permissions(&self, creates: bool) -> String {
+        let mut actions = vec!["IssueCertificate", "GetCertificate"];
+        if creates {
+            actions.extend([
+                "CreateCertificateAuthority",
+                "TagCertificateAuthority",
+                "DescribeCertificateAuthority",
+                "GetCertificateAuthorityCsr",
+                "ImportCertificateAuthorityCertificate",
+                "GetCertificateAuthorityCertificate",
+            ]);
+        }
+        if creates && self.settings.deletes_on_exit {
+            actions.extend(["UpdateCertificateAuthority", "DeleteCertificateAuthority"]);
+        }
+        format!("these acm-pca permissions were not checked, because AWS has no dry run: {}", actions.join(", "))
     }
 
     fn algorithm(&self, kind: KeyKind) -> Result<KeyAlgorithm, ProviderError> {
@@ -141,6 +181,7 @@ impl AwsProvider {
             ));
         }
         let checked = check_supplied(&certificate.pem, &wanted);
+        let checked = checked.and_then(|supplied| request.dns_names.check(&supplied).map(|()| supplied));
         let root = checked.map_err(|error| self.refused(format!("the CA in AWS cannot be used: {error}")))?.root;
         Ok(NewRoot {
             id: root.facts.key_id.unwrap_or(root.facts.public_key.id),
@@ -180,7 +221,7 @@ impl CaProvider for AwsProvider {
     fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
             let arn = self.next(&request, true).await?.ok_or_else(|| self.refused("AWS has made no CA".into()))?;
-            let made = self.check(&self.certificate(&arn).await?, &request)?;
+            let made = self.adopt(&arn, &request).await?;
             self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(made.id, arn);
             Ok(made)
         }
@@ -239,15 +280,34 @@ impl CaProvider for AwsProvider {
         async move {
             match self.next(request, false).await? {
                 Some(arn) => {
-                    self.check(&self.certificate(&arn).await?, request)?;
-                    Ok(format!("the CA {arn}"))
+                    self.adopt(&arn, request).await?;
+                    Ok(format!("the CA {arn} ({})", self.unchecked_permissions(false)))
                 }
                 None => {
                     self.algorithm(request.key_kind)?;
-                    self.client().await?;
-                    Ok(format!("a new root with a key of the kind {} in AWS Private CA", request.key_kind))
+                    let access = self.client().await?.check_access(&request.name, request.trust_domain.as_str()).await;
+                    access.map_err(|error| self.failed(&error))?;
+                    Ok(format!(
+                        "a new root with a key of the kind {} in AWS Private CA (AWS bills each CA monthly; {})",
+                        request.key_kind,
+                        self.unchecked_permissions(true)
+                    ))
                 }
             }
+        }
+        .boxed()
+    }
+
+    fn try_bridge<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+        async move {
+            let arn = self.arn(root).await?;
+            self.certificate(&arn).await?;
+            if self.is_short_lived(&arn).await? {
+                return Err(self.refused(format!(
+                    "the CA {arn} is in short-lived certificate mode, and a cross-signed certificate must be valid for more than 7 days"
+                )));
+            }
+            Ok(())
         }
         .boxed()
     }

@@ -98,3 +98,47 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
         assert_eq!(service.calls("DeleteCertificateAuthority"), 1);
     });
 }
+
+#[test]
+fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
+    let own =
+        "provider::outside::aws::provider::tests::the_plan_checks_access_and_the_usage_mode_without_creating_a_ca";
+    alone::alone(own, &[], async || {
+        let (service, now) = (service::Service::start(), MachineClock.now());
+        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyMaker), std::sync::Arc::new(MachineEntropy));
+        let ports = OutsidePorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+        let provider = |existing_arn| {
+            let Settings { endpoint, region, .. } = service.settings();
+            AwsProvider::new(
+                "aws-pca-1",
+                AwsSettings { endpoint, region, existing_arn, deletes_on_exit: false },
+                &ports,
+            )
+        };
+        let request = Fixture::new().request(KeyKind::EcP256, DAY * 3650);
+        let request = RootRequest { now, lives_below: (DAY, DAY * 365), ..request };
+
+        service.fail("ListCertificateAuthorities", service::Fault::Denied);
+        let denied = provider(None).try_next(&request).await.unwrap_err().to_string();
+        assert!(denied.contains("allow acm-pca:ListCertificateAuthorities"), "{denied}");
+        service.heal();
+        let plan = provider(None).try_next(&request).await.unwrap();
+        assert!(plan.contains("not checked") && plan.contains("CreateCertificateAuthority"), "{plan}");
+        assert_eq!(service.calls("CreateCertificateAuthority"), 0);
+
+        let root = published(provider(None).make_root(request.clone()).await.unwrap());
+        let arn = service.account().cas.keys().next().unwrap().clone();
+        let existing = provider(Some(arn.clone()));
+        existing.try_next(&request).await.unwrap();
+        existing.try_bridge(&root).await.unwrap();
+        service.account().cas.get_mut(&arn).unwrap().usage_mode = "SHORT_LIVED_CERTIFICATE";
+        for refused in [
+            existing.try_next(&request).await.unwrap_err(),
+            existing.make_root(request.clone()).await.unwrap_err(),
+            existing.try_bridge(&root).await.unwrap_err(),
+        ] {
+            assert!(refused.to_string().contains("short-lived certificate mode"), "{refused}");
+        }
+        existing.try_next(&RootRequest { lives_below: (DAY, DAY * 6), ..request }).await.unwrap();
+    });
+}
