@@ -5,7 +5,7 @@ pub mod year;
 use std::time::Duration;
 
 use carrack_authority::{ca_config::CaConfig, key::KeyKind};
-use carrack_host::config::RaftSettings;
+use carrack_host::config::{RaftSettings, duration, key};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ const SPARES: usize = 2;
 const SPARES_OF_SECONDARY: usize = 1;
 /// The most agents of a world: each host costs time in every step.
 const AGENTS_MAX: usize = 3;
+
+/// One seed in this many has slow links between the servers of each datacenter.
+const SLOW_LINKS_EVERY: u64 = 32;
 
 /// A time after which every leaf, issuer and server certificate has ended: issuers live for at most 30 days here, as server
 /// certificates do.
@@ -52,6 +55,9 @@ pub struct Scenario {
     pub latency_min: Duration,
     /// The longest.
     pub latency_max: Duration,
+    /// The longest one-way latency between the servers of a datacenter; `None`: the same as between other hosts.
+    #[serde(default)]
+    pub server_latency: Option<Duration>,
     /// The servers' consensus.
     #[serde(with = "SavedRaftSettings")]
     pub raft: RaftSettings,
@@ -128,6 +134,7 @@ impl Scenario {
             chaos,
             latency_min,
             latency_max,
+            server_latency: None,
             raft: raft(&mut random),
             ca: ca(&mut random),
             think: Duration::from_millis(random.random_range(40..=600)),
@@ -145,8 +152,25 @@ impl Scenario {
         // Each datacenter has a client at least.
         scenario.clients = scenario.clients.max(scenario.datacenters());
         scenario.mesh = mesh(&mut Seed(seed).stream("mesh"), scenario.datacenters());
+        // The seed alone decides, so the scenarios of all other seeds stay the same.
+        if seed.is_multiple_of(SLOW_LINKS_EVERY) {
+            scenario.slow_down_links(&mut Seed(seed).stream("slow links"));
+        }
         scenario.plan = plan(&scenario, Seed(seed));
         scenario
+    }
+
+    /// Puts a round trip of up to 200 ms between the servers, and gives them the product's default Raft timeouts.
+    fn slow_down_links(&mut self, random: &mut Stream) {
+        let one_way = if random.random_ratio(1, 2) { 100 } else { random.random_range(40..100) };
+        self.server_latency = Some(Duration::from_millis(one_way));
+        let default = |name| {
+            let setting = key::SERVER.find(name).expect("the setting exists");
+            duration::parse(setting.default).expect("its default is a duration")
+        };
+        self.raft.heartbeat_interval = default("raft.heartbeat_interval");
+        self.raft.election_timeout_min = default("raft.election_timeout_min");
+        self.raft.election_timeout_max = default("raft.election_timeout_max");
     }
 
     /// Whether its servers begin with the release before this one, and are upgraded while they work. The seed alone decides: a draw would

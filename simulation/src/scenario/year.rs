@@ -35,6 +35,7 @@ impl Scenario {
             chaos: YEAR * hundredths.clamp(1, 100) / 100,
             latency_min: Duration::from_millis(1),
             latency_max: Duration::from_millis(20),
+            server_latency: None,
             raft: RaftSettings {
                 heartbeat_interval,
                 election_timeout_min: heartbeat_interval * 5,

@@ -13,6 +13,20 @@ use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use turmoil::net::{TcpListener, TcpStream};
 
+use super::shared::Shared;
+
+/// Applies the scenario's latency between the servers of each datacenter, with a jitter of one fifth.
+pub fn delay_server_links(sim: &turmoil::Sim<'static>, shared: &Shared) {
+    let Some(latency) = shared.scenario.server_latency else { return };
+    for one in shared.servers.values() {
+        for other in shared.servers.values().filter(|other| other.datacenter == one.datacenter && other.host > one.host)
+        {
+            sim.set_link_latency(one.host.as_str(), other.host.as_str(), latency * 4 / 5);
+            sim.set_link_max_message_latency(one.host.as_str(), other.host.as_str(), latency);
+        }
+    }
+}
+
 /// The network of whichever host uses it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimulatedNetwork;
