@@ -1,8 +1,10 @@
 //! Leaves: who may be named in one here, and the issuer that signs them.
 
 mod issuer;
+mod names_in_use;
 mod policy;
 
 pub(crate) use issuer::end_entity_template;
 pub use issuer::{LeafIssuer, LeafProfile};
+pub use names_in_use::{NamesInUse, check_name_under_roots};
 pub use policy::{ForeignIdentity, check_local};

@@ -5,8 +5,10 @@
 pub mod authority;
 pub mod certificate;
 pub mod chain;
+pub mod chain_file;
 pub mod csr;
 pub mod der;
+pub mod dns_constraints;
 pub mod dns_name;
 pub mod extension;
 pub mod facts;

@@ -2,7 +2,7 @@
 
 use rcgen::{DistinguishedName, DnType};
 
-use super::der::{DerError, Reader, oid_text, tag};
+use super::der::{DerError, Element, Reader, oid_text, tag};
 use crate::{id::KeyId, key::Der};
 
 /// The longest common name and organization (RFC 5280 appendix A.1, ub-common-name and ub-organization-name).
@@ -52,12 +52,27 @@ fn read_attributes(name: &Der) -> Result<Vec<String>, DerError> {
         while !set.is_empty() && attributes.len() < ATTRIBUTES_SHOWN_MAX {
             let mut attribute = set.expect(tag::SEQUENCE, "name")?.inside();
             let kind = attribute.expect(tag::OBJECT_IDENTIFIER, "name")?.content;
-            let value: String =
-                String::from_utf8_lossy(attribute.any()?.content).chars().take(VALUE_SHOWN_MAX).collect();
+            let value: String = decode_string(attribute.any()?).chars().take(VALUE_SHOWN_MAX).collect();
             attributes.push(format!("{}={}", attribute_name(kind), value.escape_debug()));
         }
     }
     Ok(attributes)
+}
+
+/// Decodes a `DirectoryString`. AD CS uses BMPString for names with characters outside PrintableString.
+fn decode_string(Element { tag, content, .. }: Element<'_>) -> String {
+    const TELETEX_STRING: u8 = 0x14;
+    const UNIVERSAL_STRING: u8 = 0x1c;
+    const BMP_STRING: u8 = 0x1e;
+    let unit_bytes = match tag {
+        // CAs use it for Latin-1.
+        TELETEX_STRING if str::from_utf8(content).is_err() => 1,
+        BMP_STRING => 2,
+        UNIVERSAL_STRING => 4,
+        _ => return String::from_utf8_lossy(content).into_owned(),
+    };
+    let units = content.chunks(unit_bytes).map(|unit| unit.iter().fold(0, |code, byte| code << 8 | u32::from(*byte)));
+    units.map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
 }
 
 /// How many attributes of a name are shown, and how many characters of each: a message is one line.

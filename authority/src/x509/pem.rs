@@ -79,7 +79,7 @@ pub enum PemError {
 }
 
 /// The longest label that is repeated: the longest in use, `ENCRYPTED PRIVATE KEY` and the like, are shorter.
-const LABEL_BYTES_MAX: usize = 32;
+pub(super) const LABEL_BYTES_MAX: usize = 32;
 
 /// Writes one block, with a newline at its end.
 pub fn encode(label: &str, der: &Der) -> String {

@@ -4,7 +4,10 @@
 //! The bridge comes first. OpenSSL takes the first certificate that fits and does not look back: a verifier that knows only the former
 //! root must not be led past it.
 
-use super::facts::{CertificateError, CertificateFacts};
+use super::{
+    facts::{CertificateError, CertificateFacts},
+    supplied::is_self_issued,
+};
 use crate::{
     key::Der,
     root::{Bridge, Root},
@@ -46,11 +49,11 @@ impl Above {
 /// A root that another CA signed, and the certificates above it; nothing of a self-signed one.
 fn with_its_chain(root: &Root) -> Result<Vec<Der>, CertificateError> {
     let facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
-    // What another CA has signed for the same key is above it then, if there is such a one.
-    if facts.is_self_issued() {
-        return Ok(root.made.chain.clone());
-    }
-    Ok(std::iter::once(&root.made.certificate).chain(&root.made.chain).cloned().collect())
+    // The chain ends with the company's self-signed root if that has name constraints.
+    let above = root.made.chain.iter().filter(|der| !is_self_issued(der));
+    // A self-signed root is an anchor. The certificate that another CA signed for its key is first in the chain.
+    let own = Some(&root.made.certificate).filter(|_| !facts.is_self_issued());
+    Ok(own.into_iter().chain(above).cloned().collect())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! and at rustls-webpki, which refuses constraints on URIs and subjects and chains of more than six CAs below the anchor.
 
 mod error;
+mod path;
 
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ pub use self::error::{Place, SuppliedError};
 use super::{
     authority::SignedCertificate,
     certificate::has_room_for_bridge,
+    chain_file,
+    dns_constraints::constrains_dns,
     extension::{ConstrainedName, KeyUsages, NameConstraints, Purpose},
     facts::{CertificateError, CertificateFacts, weak_algorithm},
     name::name_text,
-    pem,
     signature::SignatureError,
 };
 use crate::{
@@ -49,18 +51,19 @@ pub struct SuppliedFor<'a> {
 pub struct SuppliedCertificates {
     /// The root.
     pub root: SignedCertificate,
-    /// What is above it and is served with it, the nearest first: without a self-signed one, which whoever trusts it has.
+    /// The certificates above it, nearest first. The self-signed one is included only if it has DNS name constraints, which apply to
+    /// every leaf. It is never served.
     pub chain: Vec<Der>,
 }
 
-/// Checks `RootCert`: the root first, then the certificates above it.
-pub fn check_supplied(pem: &str, wanted: &SuppliedFor<'_>) -> Result<SuppliedCertificates, SuppliedError> {
-    let mut encoded = pem::decode_certificates(pem)?;
-    expect_count(encoded.len(), 1 + ROOT_CHAIN_MAX)?;
-    let supplied = read_all(&encoded)?;
+/// Checks `RootCert`: the root and the certificates above it, in any order and in any text format of [`chain_file`].
+pub fn check_supplied(text: &str, wanted: &SuppliedFor<'_>) -> Result<SuppliedCertificates, SuppliedError> {
+    let encoded = chain_file::decode_text(text)?;
+    let supplied = path::build(&encoded, wanted.key, wanted.now)?;
     let (root, top) = (&supplied[0], &supplied[supplied.len() - 1]);
-    // The self-signed one counts, whether it is given or not.
-    expect_count(supplied.len(), usize::from(top.facts.is_self_issued()) + ROOT_CHAIN_MAX)?;
+    // A self-signed top that is not stored is the only certificate that takes no place in a chain.
+    let is_top_dropped = top.facts.is_self_issued() && !constrains_dns(&top.facts);
+    expect_count(supplied.len(), usize::from(is_top_dropped) + ROOT_CHAIN_MAX)?;
     check_root(root, wanted)?;
     supplied.iter().try_for_each(check_ca)?;
     check_links(&supplied)?;
@@ -68,11 +71,31 @@ pub fn check_supplied(pem: &str, wanted: &SuppliedFor<'_>) -> Result<SuppliedCer
     supplied.iter().try_for_each(|certificate| check_dates(certificate, wanted))?;
     supplied.iter().try_for_each(|certificate| check_constraints(certificate, wanted.trust_domain))?;
     check_beside(&root.facts, wanted.bundle)?;
-    let served = supplied.iter().take_while(|certificate| !certificate.facts.is_self_issued()).count().max(1);
-    let facts = root.facts.clone();
-    encoded.truncate(served);
-    let chain = encoded.split_off(1);
-    Ok(SuppliedCertificates { root: SignedCertificate { der: encoded.remove(0), facts }, chain })
+    let root = SignedCertificate { der: root.der.clone(), facts: root.facts.clone() };
+    Ok(SuppliedCertificates { root, chain: stored_chain(&supplied) })
+}
+
+fn stored_chain(supplied: &[Supplied<'_>]) -> Vec<Der> {
+    let stored = supplied.iter().skip(1).filter(|above| !above.facts.is_self_issued() || constrains_dns(&above.facts));
+    stored.map(|above| above.der.clone()).collect()
+}
+
+/// Whether `text` contains the certificates from which `root` was imported.
+pub fn is_same_root(text: &str, root: &NewRoot, now: Timestamp) -> bool {
+    let (Ok(encoded), Ok(facts)) = (chain_file::decode_text(text), CertificateFacts::read(root.certificate.as_bytes()))
+    else {
+        return false;
+    };
+    let Ok(supplied) = path::build(&encoded, &facts.public_key, now) else { return false };
+    let without_top = |chain: &[Der]| chain.iter().filter(|der| !is_self_issued(der)).cloned().collect::<Vec<_>>();
+    let (own, above, stored) = (supplied[0].der, without_top(&stored_chain(&supplied)), without_top(&root.chain));
+    // The chain of a company-signed root starts with the supplied certificate, because the root is a generated anchor.
+    (*own == root.certificate && above == stored) || stored.split_first() == Some((own, above.as_slice()))
+}
+
+/// Whether a certificate can be read and names itself as its issuer.
+pub(super) fn is_self_issued(der: &Der) -> bool {
+    CertificateFacts::read(der.as_bytes()).is_ok_and(|facts| facts.is_self_issued())
 }
 
 /// Checks that a new root differs from those of the bundle in its key, its key identifier and its name.
@@ -104,16 +127,6 @@ struct Supplied<'a> {
     der: &'a Der,
     facts: CertificateFacts,
     place: Place,
-}
-
-fn read_all(encoded: &[Der]) -> Result<Vec<Supplied<'_>>, SuppliedError> {
-    let read = |(number, der): (usize, _)| {
-        let facts = CertificateFacts::read(Der::as_bytes(der));
-        let facts = facts.map_err(|source| SuppliedError::Certificate { number, source })?;
-        let place = Place { number, subject: name_text(&facts.subject) };
-        Ok(Supplied { der, facts, place })
-    };
-    (1..).zip(encoded).map(read).collect()
 }
 
 const fn expect_count(count: usize, count_max: usize) -> Result<(), SuppliedError> {
@@ -161,9 +174,9 @@ fn check_ca(certificate: &Supplied<'_>) -> Result<(), SuppliedError> {
 
 /// Each was signed by the one that follows, and the last one by itself if it says so.
 fn check_links(supplied: &[Supplied<'_>]) -> Result<(), SuppliedError> {
-    for (certificate, next) in supplied.iter().zip(&supplied[1..]) {
+    for (index, (certificate, next)) in supplied.iter().zip(&supplied[1..]).enumerate() {
         if certificate.facts.is_self_issued() {
-            let count = supplied.len() - certificate.place.number;
+            let count = supplied.len() - index - 1;
             return Err(SuppliedError::NothingAbove { place: certificate.place.clone(), count });
         }
         check_link(certificate, next)?;
@@ -171,7 +184,11 @@ fn check_links(supplied: &[Supplied<'_>]) -> Result<(), SuppliedError> {
     let Some(top) = supplied.last() else { return Ok(()) };
     if top.facts.is_self_issued() {
         let refuse = |reason| SuppliedError::NotSelfSigned { place: top.place.clone(), reason };
-        return check_signature(top, &top.facts.public_key, refuse);
+        return match check_signature(top, &top.facts.public_key, refuse) {
+            // Verifiers ignore the signature of a trust anchor, and many enterprise roots are self-signed with SHA-1.
+            Err(SuppliedError::WeakSignature { .. }) if supplied.len() > 1 => Ok(()),
+            checked => checked,
+        };
     }
     // Whoever has signed it is not given: no signature is verified here, but its algorithm is known.
     let weak = weak_algorithm(top.der.as_bytes());
@@ -243,7 +260,7 @@ fn check_dates(certificate: &Supplied<'_>, wanted: &SuppliedFor<'_>) -> Result<(
     }
 }
 
-/// Constraints on DNS names, addresses and the like do no harm: webpki enforces them, and identities are URIs.
+/// Rejects constraints on URIs and subjects. [`crate::leaf::NamesInUse`] checks the constraints on DNS names.
 fn check_constraints(certificate: &Supplied<'_>, trust_domain: &TrustDomain) -> Result<(), SuppliedError> {
     let Some(NameConstraints { permitted, excluded }) = &certificate.facts.name_constraints else { return Ok(()) };
     let place = || certificate.place.clone();

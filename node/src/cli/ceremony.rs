@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use carrack_authority::x509::pem::CERTIFICATE;
 use carrack_outside::provider::builtin::BUILTIN;
 use clap::Args;
 use serde::Deserialize;
@@ -39,12 +38,15 @@ pub struct CsrArguments {
 /// The certificate of a requested root.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArguments {
-    /// PEM or DER files: the root's certificate first, then those above it
+    /// The root's certificate and its chain, in any order: X.509 or PKCS#7 (.p7b) files, as PEM, DER or base64
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Make no bridge from the active root to the new one, and take a root that cannot cross-sign its successor
     #[arg(long)]
     without_cross_signing: bool,
+    /// Check the certificates, and change nothing
+    #[arg(long)]
+    plan: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -158,15 +160,19 @@ pub(super) async fn import(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let read = arguments.files.iter().map(|path| {
-        let text = files::pem(path, CERTIFICATE)?;
-        files::check_public(path, &text).map(|()| text)
-    });
-    let certificates = read.collect::<Result<Vec<_>, _>>()?.join("\n");
-    let body = json!({ "Certificates": certificates, "ForceWithoutCrossSigning": arguments.without_cross_signing });
+    let certificates: String =
+        arguments.files.iter().map(|path| files::certificates(path)).collect::<Result<_, _>>()?;
+    let mut body = json!({ "Certificates": certificates, "ForceWithoutCrossSigning": arguments.without_cross_signing });
+    if arguments.plan {
+        body["Plan"] = true.into();
+    }
     let answer = client.write(ROOT_CERTIFICATE, &body).await?;
     match output.format() {
         Format::Json => output.json(&answer),
+        Format::Table if arguments.plan => output.line(&format!(
+            "The certificates are accepted. The import would start a rotation {} cross-signing. Nothing was changed.",
+            if answer["Bridged"] == true { "with" } else { "without" }
+        )),
         Format::Table => output.line(&format!(
             "Rotation {} leads to the root that your company has signed. `carrack ca status --watch` shows it, `carrack ca rollback` takes it back.",
             answer["ID"]

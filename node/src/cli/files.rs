@@ -7,7 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::{key::Der, x509::pem::encode};
+use carrack_authority::{
+    key::Der,
+    x509::{
+        chain_file::{self, ChainFileError},
+        pem::{CERTIFICATE, encode, encode_certificates},
+    },
+};
 use carrack_host::{
     keys::public::{NotPublic, expect_public},
     written_text,
@@ -78,13 +84,33 @@ pub fn secret(given: &str) -> Result<String, CliError> {
     Ok(read.as_deref().map_or(given, String::as_str).trim().to_owned())
 }
 
-/// The PEM in a file; the DER that a block of this label would hold is read too.
+/// The certificates in a file of any format that [`chain_file`] reads, as PEM. A file with a private key is an error.
+pub fn certificates(path: &Path) -> Result<String, CliError> {
+    decode_certificates(&read(path)?).map_err(|error| not_certificates(path, &error))
+}
+
+fn decode_certificates(bytes: &[u8]) -> Result<String, ChainFileError> {
+    let decoded = match written_text::decode(bytes) {
+        Ok(text) => chain_file::decode_text(&text),
+        Err(_) => chain_file::decode_binary(bytes),
+    };
+    Ok(encode_certificates(&decoded?))
+}
+
+fn not_certificates(path: &Path, error: &ChainFileError) -> CliError {
+    CliError::Certificate { what: path.display().to_string(), why: error.to_string() }
+}
+
+/// The PEM in a file; the DER that a block of this label would hold is read too. Certificates may be in any format of [`certificates`].
+/// Other text is returned unchanged, because some callers also accept JSON or large bundles.
 pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
     let bytes = read(path)?;
-    match written_text::decode(&bytes) {
-        Ok(mut text) => Ok(std::mem::take(&mut *text)),
-        Err(_) if bytes.first() == Some(&SEQUENCE) => Ok(encode(label, &Der::from(bytes.to_vec()))),
-        Err(_) => Err(no_text(path)),
+    match ((label == CERTIFICATE).then(|| decode_certificates(&bytes)), written_text::decode(&bytes)) {
+        (Some(Ok(certificates)), _) => Ok(certificates),
+        (_, Ok(mut text)) => Ok(std::mem::take(&mut *text)),
+        _ if bytes.first() != Some(&SEQUENCE) => Err(no_text(path)),
+        (Some(Err(error)), Err(_)) => Err(not_certificates(path, &error)),
+        (None, Err(_)) => Ok(encode(label, &Der::from(bytes.to_vec()))),
     }
 }
 
@@ -158,7 +184,8 @@ mod tests {
         }
         fs::write(&path, [SEQUENCE, 0x82, 0, 1, 7]).expect("it is written");
         assert!(text(&path).expect_err("it is none").report().contains("is no text"));
-        assert!(pem(&path, "CERTIFICATE").expect("it is DER").starts_with("-----BEGIN CERTIFICATE-----\nMII"));
+        assert!(pem(&path, "PUBLIC KEY").expect("it is DER").starts_with("-----BEGIN PUBLIC KEY-----\nMII"));
+        assert!(pem(&path, CERTIFICATE).expect_err("it is no certificate").report().contains("not a complete X.509"));
     }
 
     #[test]

@@ -83,6 +83,14 @@ fn write_hierarchy(root_key: &Arc<TestSigner>, issuer_key: &Arc<TestSigner>, lea
         write("certificate", &joined)?;
         write("der", &joined)?;
         write("pem", pem::encode_certificates(chain.iter().copied()))?;
+        let content_type = |last| der::write(6, &[&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, last]]);
+        let (data, certificates) = (der::write(0x30, &[&content_type(1)]), der::write(0xa0, &[&joined]));
+        let signed_data = der::write(0x30, &[&[2, 1, 1, 0x31, 0], &data, &certificates, &[0x31, 0]]);
+        let pkcs7 = der::write(0x30, &[&content_type(2), &der::write(0xa0, &[&signed_data])]);
+        write("pem", &pkcs7)?;
+        write("pem", pem::encode("PKCS7", &pkcs7.into()))?;
+        // The same with indefinite lengths.
+        write("pem", [&[0x30, 0x80][..], &content_type(2), &[0xa0, 0x80], &signed_data, &[0; 4]].concat())?;
     }
     write("public_key", leaf_key.public_key().spki.as_bytes())?;
     write("public_key", pem::encode("PUBLIC KEY", &leaf_key.public_key().spki))?;

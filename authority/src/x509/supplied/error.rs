@@ -7,7 +7,7 @@ use crate::{
     root::ROOT_CHAIN_MAX,
     spiffe::TrustDomain,
     time::{Timestamp, span},
-    x509::{extension::ConstrainedName, facts::CertificateError, pem::PemError},
+    x509::{chain_file::ChainFileError, extension::ConstrainedName, facts::CertificateError},
 };
 
 /// Which certificate of `RootCert` it is about.
@@ -28,11 +28,12 @@ impl fmt::Display for Place {
 /// Why a supplied root is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SuppliedError {
-    /// Not certificates in PEM.
-    #[error(
-        "RootCert cannot be read: {0}; give certificates in PEM and nothing beside them, the root first, then those above it"
-    )]
-    Pem(#[from] PemError),
+    /// The text is not in a supported format.
+    #[error("RootCert cannot be read: {0}")]
+    Format(#[from] ChainFileError),
+    /// The name constraints exclude a DNS name that leaves contain.
+    #[error("the new root cannot issue a DNS name that is in use: {0}")]
+    NamesInUse(String),
     /// More certificates than chains may be long.
     #[error(
         "RootCert has {count} certificates, at most {count_max} are allowed here: the root, and above it {ROOT_CHAIN_MAX} CAs, of which the self-signed one at the top may be left out; verifiers give up on longer chains"
@@ -53,7 +54,7 @@ pub enum SuppliedError {
     },
     /// The key belongs to another certificate.
     #[error(
-        "PrivateKey does not belong to {place}: that certifies the key {certified}, PrivateKey is the key {supplied}; put the certificate of PrivateKey first, or give the key that belongs to it"
+        "PrivateKey does not belong to {place}: that certifies the key {certified}, PrivateKey is the key {supplied}; include the certificate of PrivateKey, or give the key that belongs to it"
     )]
     OtherKey {
         /// The root.
@@ -108,7 +109,7 @@ pub enum SuppliedError {
     },
     /// One was not signed by the one that follows it.
     #[error(
-        "{place} was not signed by {next}: {reason}; give the root first, then the certificate of the CA that signed it, and so on upwards"
+        "{place} was not signed by {next}: {reason}; supply the certificate of the CA that signed it, and remove unrelated certificates"
     )]
     NotSignedByNext {
         /// Which.
@@ -130,7 +131,7 @@ pub enum SuppliedError {
     },
     /// A signature that verifiers do not accept.
     #[error(
-        "{place} has a signature by the algorithm {found}, which is weak or does not belong to the key that made it; accepted are Ed25519, and ECDSA, RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512; have it signed again, or leave it out if it is the self-signed one at the top"
+        "{place} has a signature by the algorithm {found}, which is weak or does not belong to the key that made it; accepted are Ed25519, and ECDSA, RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512; have it signed again"
     )]
     WeakSignature {
         /// Which.

@@ -15,7 +15,7 @@ use crate::{
         authority::{Subject, sign_root},
         certificate::has_room_for_bridge,
         chain::{Usage, verify_chain},
-        pem::encode_certificates,
+        pem::{self, encode_certificates},
         request::ia5,
         signing::SigningAdapter,
         testing::{
@@ -204,7 +204,7 @@ fn a_subject_with_domain_components_is_the_issuer_name_of_what_it_signs() {
         signed_by((&company, 9), template("replaced", None), subject, dates(LONG))
     };
     let root = named(&first, &subject);
-    assert_eq!(name_text(&root.facts.subject), "DC=org, DC=example, CN=\\0C\\0A");
+    assert_eq!(name_text(&root.facts.subject), "DC=org, DC=example, CN=CA");
     check(&[&root, &company], &seeded(1)).unwrap();
     let issuer = make_issuer(&authority(&root, seeded(1)), &*seeded(2));
     assert_eq!(issuer.facts.issuer, subject);
@@ -234,6 +234,10 @@ fn four_certificates_above_a_root_are_taken_and_the_longest_chain_verifies() {
     assert_eq!(taken.chain.len(), 3);
     let refusal = check(&supplied[..4], &seeded(1)).map(|taken| taken.chain.len());
     assert_eq!(refusal, Ok(3), "without the self-signed one");
+    let lowest = below((&cas[0], 1), template("Lowest CA", None), &seeded(2));
+    let too_long = [&[&lowest][..], &supplied].concat();
+    assert!(check(&too_long, &seeded(2)).unwrap_err().starts_with("RootCert has 6 certificates, at most 5"));
+    assert!(check(&too_long[..5], &seeded(2)).unwrap_err().starts_with("RootCert has 5 certificates, at most 4"));
 
     let next = make_root(&*seeded(4));
     let bridge = make_bridge(&authority(&cas[0], seeded(1)), &next);
@@ -264,24 +268,20 @@ fn what_is_no_text_of_certificates_is_refused() {
     let root = pem(&[&company()]);
     let told = |text: &str| check_text(text, &seeded(9)).unwrap_err();
     expect![[r#"
-        RootCert cannot be read: the PEM text has 0 CERTIFICATE blocks, at least one expected; give certificates in PEM and nothing beside them, the root first, then those above it
-        RootCert cannot be read: the PEM text has 0 CERTIFICATE blocks, at least one expected; give certificates in PEM and nothing beside them, the root first, then those above it
-        RootCert cannot be read: line 10 of the PEM text is not what a CERTIFICATE block has there; give certificates in PEM and nothing beside them, the root first, then those above it
-        RootCert cannot be read: line 5 of the PEM text is not what a CERTIFICATE block has there; give certificates in PEM and nothing beside them, the root first, then those above it
-        RootCert cannot be read: the PEM text has a block `CERTIFICATE REQUEST` where `CERTIFICATE` is expected; give certificates in PEM and nothing beside them, the root first, then those above it
-        RootCert has 6 certificates, at most 5 are allowed here: the root, and above it 4 CAs, of which the self-signed one at the top may be left out; verifiers give up on longer chains
-        certificate 1 of RootCert is refused: the certificate cannot be read: 1 bytes follow the end of certificate
-        certificate 1 of RootCert is refused: the certificate has 20000 bytes, at most 16384 are allowed
-        RootCert cannot be read: the PEM text has 262145 bytes, at most 262144 are allowed; give certificates in PEM and nothing beside them, the root first, then those above it
+        RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
+        RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
+        RootCert cannot be read: the PEM block on line 1 is incomplete or is not valid base64; copy the whole file again
+        RootCert cannot be read: the PEM block on line 1 is a `CERTIFICATE REQUEST`, not a certificate; supply only certificates, and never a private key
+        RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
+        certificate 1 of RootCert is refused: the certificate has 20012 bytes, at most 16384 are allowed
+        RootCert cannot be read: it has 262145 bytes, and the limit is 262144; supply only the CA's own chain
     "#]].assert_eq(&lines([
         told(""),
         told("/etc/pki/root.pem"),
-        told(&format!("{root}-----trailing garbage\n")),
         told(&root[..root.len() / 2]),
         told(&root.replace("CERTIFICATE", "CERTIFICATE REQUEST")),
-        told(&root.repeat(6)),
         told("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"),
-        told(&pem::encode(pem::CERTIFICATE, &Der::from(vec![0x30; 20_000]))),
+        told(&pem::encode(pem::CERTIFICATE, &Der::from(sequence(&[&[0x30, 0, 0x30, 0], &tlv(3, &[0; 20_000])])))),
         told(&"x".repeat(pem::PEM_BYTES_MAX + 1)),
     ]));
 }
@@ -303,7 +303,6 @@ fn each_root_that_would_not_work_is_refused_by_name_with_the_reason_and_a_way_ou
         |dates| signed_by((&company, 9), template("Example Mesh CA", None), Subject::new(own.public_key_of()), dates);
 
     refused("another key", &[&company]);
-    refused("the top first", &[&company, &mesh]);
     refused("no CA", &[&altered(&|it| it.is_ca = IsCa::ExplicitNoCa)]);
     refused("no keyCertSign", &[&altered(&|it| it.key_usages = vec![KeyUsagePurpose::CrlSign])]);
     refused("no key usage", &[&altered(&|it| it.key_usages = vec![])]);
@@ -366,21 +365,16 @@ fn each_root_that_would_not_work_is_refused_by_name_with_the_reason_and_a_way_ou
     let deep = below((&policy, 8), template("Example Mesh CA", None), &own);
     let root = self_signed(template("Example Mesh Root", None), &own);
     refused("above a self-signed one", &[&root, &company]);
-    refused("out of order", &[&deep, &company, &policy]);
     refused("one left out", &[&deep, &company]);
     let mut changed = root.clone();
     let mut bytes = changed.der.as_bytes().to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     changed.der = Der::from(bytes);
     refused("a bad signature of its own", &[&changed]);
-    let five = [&deep, &policy, &company, &company, &company, &company];
-    refused("too many", &five);
-    refused("too many without the top", &[&deep, &policy, &policy, &policy, &policy]);
 
     let listed: Vec<String> = told.into_iter().map(|(what, message)| format!("{what}: {message}\n")).collect();
     expect![[r#"
-        another key: PrivateKey does not belong to certificate 1 of RootCert (CN=Example Root): that certifies the key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb, PrivateKey is the key 34:75:0f:98:bd:59:fc:fc:94:6d:a4:5a:aa:be:93:3b:e1:54:a4:b5; put the certificate of PrivateKey first, or give the key that belongs to it
-        the top first: PrivateKey does not belong to certificate 1 of RootCert (CN=Example Root): that certifies the key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb, PrivateKey is the key 34:75:0f:98:bd:59:fc:fc:94:6d:a4:5a:aa:be:93:3b:e1:54:a4:b5; put the certificate of PrivateKey first, or give the key that belongs to it
+        another key: PrivateKey does not belong to certificate 1 of RootCert (CN=Example Root): that certifies the key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb, PrivateKey is the key 34:75:0f:98:bd:59:fc:fc:94:6d:a4:5a:aa:be:93:3b:e1:54:a4:b5; include the certificate of PrivateKey, or give the key that belongs to it
         no CA: certificate 1 of RootCert (CN=Example Mesh CA) is no CA: its basic constraints lack CA:TRUE, so that nothing that it signs would be trusted; have it signed again as a CA
         no keyCertSign: certificate 1 of RootCert (CN=Example Mesh CA) may not sign certificates: its key usage is `cRLSign`, and keyCertSign is needed (X509-SVID section 4.3); have it signed again with keyCertSign and cRLSign
         no key usage: certificate 1 of RootCert (CN=Example Mesh CA) may not sign certificates: its key usage is `none`, and keyCertSign is needed (X509-SVID section 4.3); have it signed again with keyCertSign and cRLSign
@@ -404,20 +398,17 @@ fn each_root_that_would_not_work_is_refused_by_name_with_the_reason_and_a_way_ou
         our URIs permitted: certificate 1 of RootCert (CN=Example Mesh CA) has name constraints on the URI host `example.org`: agents and other verifiers do not implement these and refuse every chain below; have it signed again without constraints on URIs and subjects
         subjects: certificate 1 of RootCert (CN=Example Mesh CA) has name constraints on subjects (directoryName): agents and other verifiers do not implement these and refuse every chain below; have it signed again without constraints on URIs and subjects
         URIs elsewhere, above: the name constraints of certificate 2 of RootCert (CN=Example Root) exclude the trust domain `example.org`: the URI host `other.org` is all that is permitted; have it signed again without constraints on URIs
-        another CA above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Other Root): it names `CN=Example Root` as its issuer; give the root first, then the certificate of the CA that signed it, and so on upwards
-        a CA of the same name above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): it names the key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb as its issuer's, and that is fe:81:2c:12:f3:ab:4c:e6:ac:5d:b6:9a:c3:52:f9:06:cb:1b:11:ef; give the root first, then the certificate of the CA that signed it, and so on upwards
-        a bad signature: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): the certificate was not signed by the expected key: the signature was not made with the private key of the ed25519 key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb; give the root first, then the certificate of the CA that signed it, and so on upwards
+        another CA above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Other Root): it names `CN=Example Root` as its issuer; supply the certificate of the CA that signed it, and remove unrelated certificates
+        a CA of the same name above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): it names the key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb as its issuer's, and that is fe:81:2c:12:f3:ab:4c:e6:ac:5d:b6:9a:c3:52:f9:06:cb:1b:11:ef; supply the certificate of the CA that signed it, and remove unrelated certificates
+        a bad signature: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): the certificate was not signed by the expected key: the signature was not made with the private key of the ed25519 key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb; supply the certificate of the CA that signed it, and remove unrelated certificates
         above a self-signed one: certificate 1 of RootCert (CN=Example Mesh Root) is self-signed, so that nothing is above it, but 1 more follow it; leave out those that follow
-        out of order: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): it names `CN=Example Policy CA` as its issuer; give the root first, then the certificate of the CA that signed it, and so on upwards
-        one left out: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): it names `CN=Example Policy CA` as its issuer; give the root first, then the certificate of the CA that signed it, and so on upwards
+        one left out: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): it names `CN=Example Policy CA` as its issuer; supply the certificate of the CA that signed it, and remove unrelated certificates
         a bad signature of its own: certificate 1 of RootCert (CN=Example Mesh Root) names itself as its issuer, but its signature is not by its own key: the certificate was not signed by the expected key: the signature was not made with the private key of the ed25519 key 34:75:0f:98:bd:59:fc:fc:94:6d:a4:5a:aa:be:93:3b:e1:54:a4:b5; give the certificate as it was issued
-        too many: RootCert has 6 certificates, at most 5 are allowed here: the root, and above it 4 CAs, of which the self-signed one at the top may be left out; verifiers give up on longer chains
-        too many without the top: RootCert has 5 certificates, at most 4 are allowed here: the root, and above it 4 CAs, of which the self-signed one at the top may be left out; verifiers give up on longer chains
     "#]].assert_eq(&listed.concat());
 }
 
 #[test]
-fn a_weak_signature_is_refused_wherever_it_is() {
+fn a_weak_signature_is_refused_except_on_the_companys_own_root() {
     let rsa = key(KeyKind::Rsa2048);
     let company = self_signed(template("Example Root", None), &rsa);
     let weak_company = with_algorithm(&company, SHA256_WITH_RSA, SHA1_WITH_RSA);
@@ -430,9 +421,10 @@ fn a_weak_signature_is_refused_wherever_it_is() {
     let told = |certificates: &[&SignedCertificate]| check(certificates, &own).unwrap_err();
     assert_eq!(told(&[&weak_mesh]), told(&[&weak_mesh, &company]));
     expect![[r#"
-        certificate 1 of RootCert (CN=Example Mesh CA) has a signature by the algorithm 1.2.840.113549.1.1.5, which is weak or does not belong to the key that made it; accepted are Ed25519, and ECDSA, RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512; have it signed again, or leave it out if it is the self-signed one at the top
-        certificate 2 of RootCert (CN=Example Root) has a signature by the algorithm 1.2.840.113549.1.1.5, which is weak or does not belong to the key that made it; accepted are Ed25519, and ECDSA, RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512; have it signed again, or leave it out if it is the self-signed one at the top
-    "#]].assert_eq(&lines([told(&[&weak_mesh]), told(&[&mesh, &weak_company])]));
+        certificate 1 of RootCert (CN=Example Mesh CA) has a signature by the algorithm 1.2.840.113549.1.1.5, which is weak or does not belong to the key that made it; accepted are Ed25519, and ECDSA, RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512; have it signed again
+        certificate 1 of RootCert (CN=Example Root) has a signature by the algorithm 1.2.840.113549.1.1.5, which is weak or does not belong to the key that made it; accepted are Ed25519, and ECDSA, RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512; have it signed again
+    "#]].assert_eq(&lines([told(&[&weak_mesh]), check(&[&weak_company], &rsa).unwrap_err()]));
+    check(&[&mesh, &weak_company], &own).unwrap();
 }
 
 /// Consul names its roots by all 32 octets of a SHA-256; OpenSSL follows no path whose certificates name another identifier.
@@ -490,4 +482,64 @@ fn a_root_that_is_in_the_bundle_or_looks_like_one_is_refused() {
         the new root has the subject key identifier of root 34:75:0f:98:bd:59:fc:fc:94:6d:a4:5a:aa:be:93:3b:e1:54:a4:b5, which is in the bundle: verifiers could not tell them apart; give a root with a key and a name of its own
     "#]].assert_eq(&lines([beside(&mesh), beside(&same_key), beside(&same_name), beside(&same_id)]));
     assert!(check_beside(&mesh.facts, &[company.facts.clone(), make_root(&*seeded(6)).facts]).is_ok());
+}
+
+#[test]
+fn the_path_is_built_from_any_order_with_duplicates_and_superseded_certificates() {
+    let company = company();
+    let policy = below((&company, 9), template("Example Policy CA", None), &seeded(8));
+    let expired = Validity { not_after: NOW.minus(DAY / 2).floor_to_second(), ..dates(LONG) };
+    let old =
+        signed_by((&company, 9), template("Example Policy CA", None), Subject::new(seeded(8).public_key_of()), expired);
+    let mesh = below((&policy, 8), template("Example Mesh CA", None), &seeded(1));
+    let other = self_signed(template("Other Root", None), &seeded(7));
+    let expected = SuppliedCertificates { root: mesh.clone(), chain: vec![policy.der.clone()] };
+    let mut all = [&company, &old, &policy, &other, &mesh, &policy];
+    for _ in 0..all.len() {
+        all.rotate_left(1);
+        assert_eq!(check(&all, &seeded(1)).unwrap(), expected);
+    }
+    assert_eq!(check(&[&old, &policy, &mesh], &seeded(1)).unwrap(), expected);
+}
+
+#[test]
+fn dns_constraints_of_the_companys_root_are_kept_and_agree_with_the_verifier() {
+    use crate::{
+        leaf::LeafProfile,
+        x509::{CsrLimits, RequestedName, VerifiedCsr, build_csr, dns_constraints::DnsConstraints},
+    };
+    let csr = build_csr(&*seeded(3), &RequestedName::Leaf(&service("web"))).unwrap();
+    let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();
+    let profile = LeafProfile { csr: &csr, serial: serial(3), now: NOW, clocks: NOW, ttl: DAY };
+    let names = ["corp.example", "a.corp.example", "a.hr.corp.example", "notcorp.example", "db.internal"];
+    for (permitted, excluded, allowed) in [
+        (Some("Corp.Example"), None, &names[..3]),
+        (Some(".corp.example"), None, &names[1..3]),
+        (Some("corp.example"), Some("hr.corp.example"), &names[..2]),
+        (None, Some("corp.example"), &names[3..]),
+        (Some(""), None, &names[..]),
+        (None, Some(""), &[]),
+        (Some("*.corp.example"), None, &[]),
+        (None, Some("*.corp.example"), &[]),
+    ] {
+        let bases = |base: Option<&'static str>| Vec::from_iter(base.map(|base| (DNS, base.as_bytes())));
+        let mut constrained = template("Example Root", None);
+        constrained.custom_extensions = vec![name_constraints(&bases(permitted), &bases(excluded))];
+        let company = self_signed(constrained, &seeded(9));
+        let SuppliedCertificates { root, chain } = check(&[&mesh_ca(&company, None), &company], &seeded(1)).unwrap();
+        let constraints = DnsConstraints::of_chain(&root.der, &chain).unwrap();
+        let issuer = make_issuer(&authority(&root, seeded(1)), &*seeded(2));
+        for name in names {
+            let leaf = leaf_issuer(&root, &issuer, seeded(2)).sign_with(&profile, &[name.parse().unwrap()].into());
+            let above = [issuer.der.as_bytes(), root.der.as_bytes()];
+            let verified =
+                verify_chain(leaf.unwrap().der.as_bytes(), &above, &[company.der.as_bytes()], NOW, Usage::Server);
+            let expected = allowed.contains(&name);
+            assert_eq!(
+                (constraints.check(name).is_ok(), verified.is_ok()),
+                (expected, expected),
+                "{name}: {permitted:?} {excluded:?}"
+            );
+        }
+    }
 }

@@ -21,7 +21,7 @@ use super::{
     call::{Call, View},
     error::HttpError,
     fields::Fields,
-    rotation::{FLAG, active, is_bridged, is_requested},
+    rotation::{FLAG, active, is_bridged, is_requested, signs_bridge},
 };
 
 /// The place of a key that no provider outside has.
@@ -129,7 +129,7 @@ pub(super) async fn request(call: Call) -> Result<Response, HttpError> {
     if let Some(former) = state.requested_root() {
         call.propose(Command::DeleteRequestedRoot { key: former.key }).await?;
     }
-    log::warn!(key = %requested.key, accessor = ?view.caller.accessor(), "an operator requests a certificate for a root");
+    log::warn!(key = %requested.key, accessor = view.caller.accessor().map(log::display), "an operator requests a certificate for a root");
     let command = Command::PutRequestedRoot { expected: Revision::default(), requested: Box::new(requested.clone()) };
     call.propose(command).await?;
     Ok(call.json(&Requested::of(&requested, state))?.into_response())
@@ -151,7 +151,7 @@ fn is_in_bundle(state: &State, requested: &RequestedRoot) -> bool {
 pub(super) async fn discard(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let key = found(view.state())?.key;
-    log::warn!(%key, accessor = ?view.caller.accessor(), "an operator discards the key of a requested root");
+    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "an operator discards the key of a requested root");
     call.propose(Command::DeleteRequestedRoot { key }).await?;
     call.yes()
 }
@@ -162,15 +162,25 @@ struct Begun {
     id: u64,
 }
 
+/// The outcome that an import would have.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ImportPlan {
+    /// Whether the active root would cross-sign the new one.
+    bridged: bool,
+}
+
 /// `PUT /v1/carrack/ca/root-certificate`: begins the rotation to the root whose certificate has come.
 pub(super) async fn import(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the root's certificate", &call.body)?;
     let certificates = fields.some_text("Certificates")?;
     let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
+    // A field, not a query parameter: an older server rejects an unknown field, but would ignore a parameter and import.
+    let is_plan = fields.flag("Plan")?.unwrap_or_default();
     fields.finish()?;
     let certificates = certificates.ok_or_else(|| {
         HttpError::BadRequest(
-            "Certificates is missing: the PEM of the root's certificate, then of those above it".into(),
+            "Certificates is missing: supply the root's certificate and its chain, as PEM or base64".into(),
         )
     })?;
     let view = call.committed_view().await?;
@@ -188,6 +198,10 @@ pub(super) async fn import(call: Call) -> Result<Response, HttpError> {
     expect_readers(state, &made)?;
     let wanted = WantedRoot::Supplied(Box::new(made));
     let is_bridged = may_bridge && is_requested(state, active, &wanted, providers, without_bridge, FLAG)?;
+    if is_plan {
+        let bridged = is_bridged && signs_bridge(&call, state, false, FLAG).await?;
+        return Ok(call.json(&ImportPlan { bridged })?.into_response());
+    }
     let request = RotationRequest {
         cause: RotationCause::Operator,
         expected_active: active.made.id,
@@ -196,7 +210,7 @@ pub(super) async fn import(call: Call) -> Result<Response, HttpError> {
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     };
-    log::warn!(accessor = ?view.caller.accessor(), "an operator brings the certificate of a requested root");
+    log::warn!(accessor = view.caller.accessor().map(log::display), "an operator brings the certificate of a requested root");
     let proposed = call.propose(Command::StartRotation(Box::new(request))).await?;
     // The root has the key now. If this fails, the next request takes its place.
     if let Err(error) = call.propose(Command::DeleteRequestedRoot { key: requested.key }).await {
@@ -208,7 +222,7 @@ pub(super) async fn import(call: Call) -> Result<Response, HttpError> {
 /// Certificates are checked as those of the configuration's `RootCert` are; here they come from files, and the key from the request.
 fn in_words(error: &ProviderError) -> String {
     if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::OtherKey { place, .. })) = error {
-        let text = "is not for the key of the request: give the one that was signed for it first, then those above it";
+        let text = "is not for the key of the request: include the certificate that was issued for that key";
         return format!("the certificate of `{}` {text}", place.subject);
     }
     let text = chain_of(error).replace("RootCert", "the files");

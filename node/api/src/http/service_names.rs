@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use carrack_authority::{
-    Command, Rejection, State, WatchKey, id::Revision, service_names::ServiceNames, spiffe::Name,
-    x509::dns_name::DnsName,
+    Command, Rejection, State, WatchKey, id::Revision, leaf::check_name_under_roots, service_names::ServiceNames,
+    spiffe::Name, x509::dns_name::DnsName,
 };
 use carrack_host::log;
 use serde::Serialize;
@@ -128,13 +128,15 @@ pub(super) async fn change(call: Call) -> Result<Response, HttpError> {
     loop {
         let view = call.committed_view().await?;
         view.state().only_in_primary("a service's DNS names")?;
+        let allowed = wanted.add.iter().try_for_each(|name| check_name_under_roots(view.state(), name));
+        allowed.map_err(HttpError::BadRequest)?;
         tries += 1;
         match call.propose(wanted.command(view.state())).await {
             Err(HttpError::Rejected(Rejection::Conflict { .. })) if tries < TRIES => {}
             Err(error) => return Err(error),
             Ok(proposed) => {
                 let (service, accessor) = (&wanted.service, view.caller.accessor());
-                log::info!(%service, ?accessor, "a service's DNS names were changed");
+                log::info!(%service, accessor = accessor.map(log::display), "a service's DNS names were changed");
                 let applied =
                     call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
                 let found = applied.state.named_services().of(service);

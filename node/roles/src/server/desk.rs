@@ -3,6 +3,7 @@
 //! Admission comes first, then the CSR is verified and the leaf signed on the signing pool, then the record is proposed; many
 //! requests share one entry and one sync.
 
+mod names;
 pub mod svid;
 
 use std::{
@@ -16,6 +17,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use carrack_authority::{
+    error_text::variant_words,
     Command, Outcome, Rejection, State,
     acl::Token,
     federation::Table,
@@ -26,11 +28,12 @@ use carrack_authority::{
     leaf::{LeafIssuer, LeafProfile},
     planted::{self, Bug},
     root::{Ca, Root},
-    spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
+    spiffe::{Identity, Name, TrustDomain},
     time::Timestamp,
     x509::{
         authority::{self, SignedCertificate},
         csr::{CsrError, CsrLimits, VerifiedCsr},
+        dns_constraints::DnsConstraints,
         dns_name::DnsName,
         facts::CertificateFacts,
         served::Above,
@@ -153,7 +156,7 @@ pub enum IssueError {
     /// The token does not entitle to the identity.
     #[error("{0}")]
     PermissionDenied(String),
-    /// The CSR asks for a DNS name that is not its service's.
+    /// The CSR asks for a DNS name that is not its service's, or that the root's name constraints exclude.
     #[error("{0}")]
     ForeignDnsName(String),
     /// Too many requests.
@@ -192,6 +195,7 @@ pub struct ActiveIssuer {
     id: KeyId,
     leaf_issuer: LeafIssuer,
     above: Above,
+    constraints: DnsConstraints,
 }
 
 impl ActiveIssuer {
@@ -206,7 +210,7 @@ impl ActiveIssuer {
         let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
         let certificate = issuer.certificate.clone();
         let leaf_issuer = LeafIssuer::new(certificate, &root_facts, signer, trust_domain, datacenter)?;
-        Ok(Self { id: issuer.id, leaf_issuer, above })
+        Ok(Self { id: issuer.id, leaf_issuer, above, constraints: DnsConstraints::of_root(&root.made)? })
     }
 
     /// The certificates to send after a leaf that expires at this time.
@@ -433,7 +437,7 @@ impl IssuingDesk {
                 self.metrics.count_rejection(rejection.code());
                 Err(of_rejection(rejection))
             }
-            other => Err(IssueError::Unavailable(format!("the log answered {other:?} to an issuance"))),
+            other => Err(IssueError::Unavailable(format!("unexpected result: {}", variant_words(&other)))),
         }
     }
 }
@@ -484,7 +488,7 @@ fn sign_leaf(
     let grant = check_grant(state, node, &request.granted, csr.identity())?;
     let clocks = state.clock().by_clocks(now);
     let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
-    let names = names_of(state, &csr, request.dns_names)?;
+    let names = names::select(state, &active.constraints, &csr, request.dns_names)?;
     let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
         authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
         error => IssueError::Unavailable(carrack_raft::error_chain::chain_of(&error)),
@@ -504,20 +508,6 @@ fn sign_leaf(
         deadline: now.plus(ISSUE_WITHIN),
     };
     Ok((issuance, names, signed))
-}
-
-/// The DNS names that a leaf gets. The log decides again.
-fn names_of(state: &State, csr: &VerifiedCsr, wanted: DnsNames) -> Result<BTreeSet<DnsName>, IssueError> {
-    let asked = csr.dns_names();
-    if !asked.is_empty() {
-        state.check_names_of(csr.identity(), asked).map_err(IssueError::ForeignDnsName)?;
-        return Ok(asked.clone());
-    }
-    let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = csr.identity() else {
-        return Ok(BTreeSet::new());
-    };
-    let own = state.named_services().of(service).filter(|_| wanted == DnsNames::All);
-    Ok(own.map(|record| record.names.clone()).unwrap_or_default())
 }
 
 /// Refuses early, on this server's own state, what the log would refuse; the log decides again.

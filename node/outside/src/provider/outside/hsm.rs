@@ -8,7 +8,7 @@ use carrack_authority::{
     outside::RequestedRoot,
     root::{Bridge, NewRoot, Root},
     spiffe::TrustDomain,
-    x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr},
+    x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file},
 };
 use carrack_host::{
     keys::serial::random_serial,
@@ -25,7 +25,9 @@ use tokio::sync::{Semaphore, oneshot};
 use zeroize::Zeroizing;
 
 use super::{OutsidePorts, secret::Secret};
-use crate::provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, certificate_error, signing};
+use crate::provider::{
+    BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error, signing,
+};
 
 /// How many calls an HSM may have open: one that hangs takes a thread for each.
 const CALLS_MAX: usize = 4;
@@ -342,17 +344,21 @@ impl CaProvider for HsmProvider {
 
     fn certify_root<'a>(
         &'a self,
-        _requested: &'a RequestedRoot,
+        requested: &'a RequestedRoot,
         pem: &'a str,
         request: RootRequest,
         without_cross_signing: bool,
     ) -> BoxFuture<'a, Result<NewRoot, ProviderError>> {
         async move {
-            let read = carrack_authority::x509::pem::decode_certificates(pem);
-            let first = read.ok().and_then(|read| read.into_iter().next());
-            let first = first.ok_or_else(|| self.refused("there is no certificate in what was given".into()))?;
+            let certificates = chain_file::decode_text(pem).map_err(|error| SuppliedRootError::Certificates(error.into()))?;
+            let keys = certificates.iter().map(key_of);
+            let (keys, unreadable): (Vec<_>, Vec<_>) = keys.partition(Result::is_ok);
+            let Some(key) = keys.into_iter().flatten().find(|key| key.id == requested.key) else {
+                let missing = "no certificate is for the key of the request: include the certificate that was issued for that key";
+                return Err(unreadable.into_iter().find_map(Result::err).unwrap_or_else(|| self.refused(missing.into())));
+            };
             let (serial, pem) = (random_serial(&*self.entropy), pem.to_owned());
-            let certified = self.with_key(key_of(&first)?, move |signer| {
+            let certified = self.with_key(key, move |signer| {
                 signing::certified(&signer, serial, &pem, &request, without_cross_signing)
             });
             let (root, chain) = certified.await?;

@@ -218,7 +218,7 @@ fn what_is_not_one_private_key_is_refused_with_the_reason_and_a_way_out() {
         PrivateKey is refused: the private key is damaged or of a kind that is not accepted; accepted are EC P-256 and P-384, Ed25519, RSA 2048, 3072 and 4096; give the whole text of one key of an accepted kind
         PrivateKey is not a key: it has no PEM block; give the text of the key file, which begins with `-----BEGIN PRIVATE KEY-----`, not its path
         PrivateKey is refused: the private key has 65537 bytes of PEM, at most 65536 are read; give the whole text of one key of an accepted kind
-        RootCert cannot be read: the PEM text has 0 CERTIFICATE blocks, at least one expected; give certificates in PEM and nothing beside them, the root first, then those above it
+        RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
         certificate 1 of RootCert is refused: the key of the certificate is refused: public keys of the algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35 are not accepted; accepted are EC P-256, EC P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits
     "#]].assert_eq(&told.map(|message| message + "\n").concat());
     let other_key = refusal(&key, &company.pem);

@@ -1,0 +1,93 @@
+//! Checks the DNS names of the mesh against the name constraints of its roots.
+//!
+//! These checks parse certificates, so they run before a command is proposed, never in `State::apply`.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    State,
+    root::{Ca, RootPhase},
+    spiffe::{Identity, Name},
+    x509::{
+        dns_constraints::DnsConstraints,
+        dns_name::DnsName,
+        supplied::{SuppliedCertificates, SuppliedError},
+    },
+};
+
+/// The DNS names that leaves contain. Each maps to its service, or to `None` for a Linkerd identity.
+#[derive(Clone, Debug, Default)]
+pub struct NamesInUse(BTreeMap<String, Option<Name>>);
+
+impl NamesInUse {
+    /// The registered names of services.
+    pub fn of_services(state: &State) -> Self {
+        let mut names = BTreeMap::new();
+        for record in state.named_services().all() {
+            names.extend(record.names.iter().map(|name| (name.to_string(), Some(record.service.clone()))));
+        }
+        Self(names)
+    }
+
+    /// The registered names of services, and the Linkerd identities that are in use in this datacenter.
+    pub fn of(state: &State) -> Self {
+        let mut names = Self::of_services(state);
+        for root in state.roots(Ca::Mesh).bundle() {
+            for record in state.in_use_under(root.made.id) {
+                if let Identity::LinkerdDns(name) = &*record.issuance.identity {
+                    names.0.insert(name.to_string(), None);
+                }
+            }
+        }
+        names
+    }
+
+    /// Rejects a new root whose name constraints exclude one of the names.
+    pub fn check(&self, supplied: &SuppliedCertificates) -> Result<(), SuppliedError> {
+        let constraints = DnsConstraints::of_chain(&supplied.root.der, &supplied.chain);
+        let constraints = constraints.map_err(|source| SuppliedError::Certificate { number: 1, source })?;
+        self.check_constraints(&constraints).map_err(SuppliedError::NamesInUse)
+    }
+
+    /// Describes the names that the active root, or a root that is about to become active, does not allow.
+    pub fn check_roots(&self, state: &State) -> Result<(), String> {
+        issuing_constraints(state)?.iter().try_for_each(|constraints| self.check_constraints(constraints))
+    }
+
+    fn check_constraints(&self, constraints: &DnsConstraints) -> Result<(), String> {
+        let mut violations =
+            self.0.iter().filter_map(|(name, service)| Some((name, service, constraints.check(name).err()?)));
+        let Some((name, service, violation)) = violations.next() else { return Ok(()) };
+        let others = match violations.count() {
+            0 => String::new(),
+            count => format!(" ({} names are affected)", count + 1),
+        };
+        let remedy = match service {
+            Some(service) => format!("remove it with `carrack service names {service} --remove {name}`, or have"),
+            None => "it is a Linkerd identity, so have".into(),
+        };
+        Err(format!("{violation}{others}; {remedy} the CA certificate reissued with constraints that allow it"))
+    }
+}
+
+/// Rejects a name that the active root, or a root that is about to become active, does not allow.
+pub fn check_name_under_roots(state: &State, name: &DnsName) -> Result<(), String> {
+    let checked = issuing_constraints(state)?.iter().try_for_each(|constraints| constraints.check(name.as_str()));
+    checked.map_err(|violation| {
+        format!("{violation}; a certificate with this name would not verify, so choose another name")
+    })
+}
+
+fn issuing_constraints(state: &State) -> Result<Vec<DnsConstraints>, String> {
+    // A rollback leads to a retired root.
+    let next = state.rotation().and_then(|rotation| rotation.root);
+    let mut all = Vec::new();
+    for root in state.roots(Ca::Mesh).bundle() {
+        let id = root.made.id;
+        if root.phase != RootPhase::Retired || next == Some(id) {
+            let constraints = DnsConstraints::of_root(&root.made);
+            all.push(constraints.map_err(|error| format!("cannot read the name constraints of root {id}: {error}"))?);
+        }
+    }
+    Ok(all)
+}
