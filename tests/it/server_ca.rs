@@ -2,9 +2,17 @@
 
 use std::{fs, path::Path};
 
-use carrack_tests::{cluster::Cluster, command::Carrack, server::Start, wait};
+use carrack_authority::{plan::server_ca::expired_at, root::Ca};
+use carrack_tests::{
+    cluster::Cluster,
+    command::Carrack,
+    in_process::{Datacenter, until},
+    server::Start,
+    wait,
+};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::task::block_in_place;
 
 use crate::agent::{agent, expect_leaf};
 
@@ -87,4 +95,35 @@ fn what_a_removed_server_kept_lets_nobody_in() {
     });
     let listed = cluster.server("a").carrack(&token, &["members", "list"]).expect_output();
     assert!(!listed.contains(" c "), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
+    const ELEVEN_YEARS: i64 = 11 * 365 * 86_400;
+    let mut datacenter = Datacenter::form(1).await?;
+    let place = &mut datacenter.places[0];
+    let created = block_in_place(|| place.client().send("PUT", "/v1/acl/bootstrap", None)).expect("a response").json();
+    let token = created["SecretID"].as_str().expect("a management token");
+    place.stop().await;
+    place.clock.set_ahead(ELEVEN_YEARS);
+    place.start(carrack_assembly::Start::Again).await?;
+    let context = place.running().context();
+    until("the server CA to expire", || {
+        let applied = context.replica.state();
+        expired_at(&applied.state, applied.log_time()).is_some()
+    })
+    .await?;
+
+    let (route, body) = ("/v1/carrack/ca/server-ca-rotation", serde_json::json!({}));
+    let rotate = || block_in_place(|| place.client().with_token(token).send("PUT", route, Some(&body)));
+    let replaced = rotate().expect("a response");
+    assert_eq!(replaced.status, 200, "{}", replaced.body);
+    assert!(replaced.json()["Warning"].to_string().contains("Each agent must join again"), "{}", replaced.body);
+    assert_eq!(rotate().expect("a response").json()["IsNew"], false);
+    until("a server certificate under the new root", || {
+        let state = context.replica.state().state.clone();
+        let active = state.roots(Ca::Server).active().map(|root| root.made.id);
+        state.members().all(|member| member.certificate.as_ref().map(|certificate| certificate.root) == active)
+    })
+    .await
 }

@@ -21,7 +21,12 @@ const SAME_WITHIN: Duration = Duration::from_secs(600);
 /// Whether the root was replaced just now.
 pub fn is_just_replaced(state: &State, now: Timestamp) -> bool {
     let active = state.roots(Ca::Server).active();
-    active.is_some_and(|root| !root.made.chain.is_empty() && now.since(root.phase_since) < SAME_WITHIN)
+    active.is_some_and(|root| root.activation > 1 && now.since(root.phase_since) < SAME_WITHIN)
+}
+
+/// When the active root expired, if it has. An expired root cannot cross-sign its successor.
+pub fn expired_at(state: &State, now: Timestamp) -> Option<Timestamp> {
+    state.roots(Ca::Server).active().map(|root| root.made.not_after).filter(|not_after| *not_after <= now)
 }
 
 /// One step.

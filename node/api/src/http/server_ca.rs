@@ -5,12 +5,15 @@ use carrack_authority::{
     Rejection, State,
     id::NodeId,
     levels::SERVER_CA,
-    plan::{compromise::had_server_root, server_ca::is_just_replaced},
+    plan::{
+        compromise::had_server_root,
+        server_ca::{expired_at, is_just_replaced},
+    },
     root::Ca,
 };
 use carrack_host::log;
 use carrack_raft::error_chain::chain_of;
-use carrack_roles::leader::server_ca::replacement;
+use carrack_roles::leader::server_ca::operator_replacement;
 use serde::Serialize;
 
 use super::{call::Call, error::HttpError, fields::Fields};
@@ -22,7 +25,15 @@ struct Replaced {
     root: String,
     /// False: it was replaced just now, or after the removal of the server that was named.
     is_new: bool,
+    /// Present if the previous root had expired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
 }
+
+const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not cross-sign the new one. The servers of this datacenter renew \
+    their certificates automatically. HTTPS clients need the new server-ca.pem. Each agent must join again, with a new token and an empty data \
+    directory. Other datacenters do not trust the new root: run `carrack federation remove` in the primary for each affected secondary, and \
+    join it again with a new token and empty data directories";
 
 /// With `RemovedNodeID` only if that server may have opened the key of the present root: the same may be said again.
 pub(super) async fn rotate(call: Call) -> Result<Response, HttpError> {
@@ -34,22 +45,30 @@ pub(super) async fn rotate(call: Call) -> Result<Response, HttpError> {
     state.require(SERVER_CA)?;
     let is_new = removed.map_or_else(|| Ok(!is_just_replaced(state, call.now())), |node| had_key(state, node))?;
     let mut root = active(state)?;
+    let warning = expired_at(state, call.now()).filter(|_| is_new).map(|_| NOT_CROSS_SIGNED);
     if is_new {
-        let command = replacement(&call.edge.context.builtin, state, call.now());
+        let command = operator_replacement(&call.edge.context.builtin, state, call.now());
         let proposed = call.propose(command.map_err(|error| HttpError::Internal(chain_of(&*error)))?).await;
         // The leader replaces it too after `ca revoke --server`, and may have been quicker.
         if let (Err(HttpError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {
             let view = call.committed_view().await?;
             if !had_key(view.state(), node)? {
-                return Ok(call.json(&Replaced { root: active(view.state())?, is_new: false })?.into_response());
+                return Ok(call
+                    .json(&Replaced { root: active(view.state())?, is_new: false, warning: None })?
+                    .into_response());
             }
         }
         let proposed = proposed?;
-        log::warn!(accessor = ?view.caller.accessor(), ?removed, "an operator has replaced the root of the server CA");
+        log::warn!(
+            accessor = view.caller.accessor().map(log::display),
+            removed = removed.map(log::display),
+            warning,
+            "an operator has replaced the root of the server CA"
+        );
         let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
         root = active(&after.state)?;
     }
-    Ok(call.json(&Replaced { root, is_new })?.into_response())
+    Ok(call.json(&Replaced { root, is_new, warning })?.into_response())
 }
 
 fn active(state: &State) -> Result<String, HttpError> {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    plan::server_ca::{ServerCa, server_ca},
+    plan::server_ca::{ServerCa, expired_at, server_ca},
     root::Ca,
     time::Timestamp,
 };
@@ -66,11 +66,26 @@ impl Task for ServerCaTask {
     }
 }
 
-/// The command that puts another root in the place of the active one, made on this server.
+/// Like [`operator_replacement`], but fails if the active root has expired. If the clocks are wrong, a root without a cross-signed
+/// certificate cuts off every client for good, so only an operator may decide on it.
 pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
+    if let Some(expired) = expired_at(state, now) {
+        let remedy = "If the servers' clocks are correct, replace it with `carrack ca rotate --server-ca` on a server";
+        return Err(format!("the server CA expired at {expired}. {remedy}").into());
+    }
+    operator_replacement(builtin, state, now)
+}
+
+/// The command that puts another root in the place of the active one, made on this server. The new root is cross-signed unless the
+/// active one has expired.
+pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
     let cluster = state.cluster().ok_or("the datacenter has not begun")?;
     let former = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
     let seal_to = SealTo { slots: state.sealing_slots(), recovery: cluster.recovery.clone() };
-    let root = builtin.make_next_server_root(&cluster.id, &cluster.datacenter, now, &seal_to, former)?;
+    let root = if expired_at(state, now).is_some() {
+        builtin.make_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?
+    } else {
+        builtin.make_next_server_root(&cluster.id, &cluster.datacenter, now, &seal_to, former)?
+    };
     Ok(Command::ReplaceServerRoot { expected_active: former.made.id, root: Box::new(root) })
 }
