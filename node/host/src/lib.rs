@@ -5,6 +5,7 @@
 pub mod config;
 pub mod data_directory;
 pub mod http_date;
+pub mod http_proxy;
 pub mod jitter;
 pub mod jwt;
 pub mod keys;

@@ -23,6 +23,7 @@ use super::{
     clock::{TlsClock, timestamp},
     config::{bundle_endpoint_client, signature_algorithms},
 };
+use crate::http_proxy::with_environment_proxy;
 
 const OUTSIDE_VALIDITY: &str =
     "the endpoint's certificate has expired or is not valid yet; check the clocks, or ask its operator to renew it";
@@ -125,7 +126,7 @@ pub fn foreign_client(
 ) -> Result<reqwest::Client, String> {
     let config = bundle_endpoint_client(Arc::new(EndpointVerifier { id, roots }), clock);
     let builder = reqwest::Client::builder().https_only(true).redirect(redirects).referer(false).timeout(timeout);
-    builder.tls_backend_preconfigured(config).build().map_err(|error| chain_of(&error))
+    with_environment_proxy(builder).tls_backend_preconfigured(config).build().map_err(|error| chain_of(&error))
 }
 
 /// Explains why a request to a bundle endpoint failed, and what to do. The errors of rustls print as variant names.
@@ -133,21 +134,28 @@ pub fn explain_request_error(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "the endpoint did not respond in time; check that this server can reach it".into();
     }
-    let mut cause: &(dyn StdError + 'static) = &error;
-    loop {
-        if let Some(tls) = cause.downcast_ref() {
-            return explain_tls_error(tls);
-        }
-        // `io::Error::source` skips the error that it wraps.
-        let wrapped = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        let Some(next) = wrapped.map(|inner| inner as &dyn StdError).or_else(|| cause.source()) else { break };
-        cause = next;
+    if let Some(tls) = find_tls_error(&error) {
+        return explain_tls_error(tls);
     }
+    let cause = causes(&error).last().unwrap_or(&error);
     if error.is_redirect() {
         format!("{cause}; ask the endpoint's operator for its current URL")
     } else {
         format!("the request to the endpoint failed: {cause}; check the URL and that this server can reach it")
     }
+}
+
+/// The TLS error that caused a request to fail, if any.
+pub fn find_tls_error(error: &reqwest::Error) -> Option<&Error> {
+    causes(error).find_map(|cause| cause.downcast_ref())
+}
+
+fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |&cause| {
+        // `io::Error::source` skips the error that it wraps.
+        let wrapped = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        wrapped.map(|inner| inner as &dyn StdError).or_else(|| cause.source())
+    })
 }
 
 fn explain_tls_error(error: &Error) -> String {

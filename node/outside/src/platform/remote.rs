@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::x509::pem;
+use carrack_host::http_proxy::with_environment_proxy;
 use carrack_raft::error_chain::chain_of;
 use reqwest::{Url, redirect::Policy};
 use rustls_pki_types::CertificateDer;
@@ -56,7 +57,8 @@ impl Remote {
 
     fn build_client(&self, timeout: Duration, redirects: Policy) -> Result<reqwest::Client, String> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        let builder = reqwest::Client::builder().redirect(redirects).referer(false).timeout(timeout);
+        let builder =
+            with_environment_proxy(reqwest::Client::builder()).redirect(redirects).referer(false).timeout(timeout);
         let builder = match self.roots()? {
             Some(roots) => {
                 let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider));

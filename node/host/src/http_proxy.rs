@@ -1,0 +1,107 @@
+//! Selects the HTTP proxy for outgoing requests from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`.
+//! Loopback destinations are never proxied: they may use plain HTTP, and the proxy's loopback is another machine's.
+
+use std::net::IpAddr;
+
+use reqwest::{ClientBuilder, Proxy, Url};
+
+/// Applies the proxy variables to a client. The proxy is selected again for each redirect.
+pub fn with_environment_proxy(builder: ClientBuilder) -> ClientBuilder {
+    builder.no_proxy().proxy(Proxy::custom(proxy_for))
+}
+
+/// The proxy for a URL, or `None` for a direct connection.
+pub fn proxy_for(url: &Url) -> Option<String> {
+    select_proxy(url, |name| std::env::var(name).ok())
+}
+
+/// Whether the host of a URL is this machine: a loopback or unspecified address, `localhost`, or a name below it (RFC 6761).
+pub fn is_loopback_host(host: &str) -> bool {
+    match parse_address(host) {
+        Some(address) => address.is_loopback() || address.is_unspecified(),
+        None => is_in_domain(host, "localhost"),
+    }
+}
+
+fn select_proxy(url: &Url, read_variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let read = |name: &str| {
+        let value = read_variable(name).or_else(|| read_variable(&name.to_lowercase()));
+        value.map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+    };
+    let host = url.host_str()?;
+    let exceptions = read("NO_PROXY").unwrap_or_default();
+    if is_loopback_host(host) || exceptions.split(',').any(|entry| matches_exception(host, entry.trim())) {
+        return None;
+    }
+    let proxy =
+        read(if url.scheme() == "https" { "HTTPS_PROXY" } else { "HTTP_PROXY" }).or_else(|| read("ALL_PROXY"))?;
+    Some(if proxy.contains("://") { proxy } else { format!("http://{proxy}") })
+}
+
+/// `entry` is `*`, a domain, an address or a CIDR range.
+fn matches_exception(host: &str, entry: &str) -> bool {
+    if entry == "*" {
+        return true;
+    }
+    let Some(address) = parse_address(host) else { return is_in_domain(host, entry.trim_start_matches(['*', '.'])) };
+    let Some((network, prefix)) = entry.split_once('/') else { return parse_address(entry) == Some(address) };
+    let (difference, width) = match (address, parse_address(network)) {
+        (IpAddr::V4(address), Some(IpAddr::V4(network))) => ((address.to_bits() ^ network.to_bits()).into(), 32_u32),
+        (IpAddr::V6(address), Some(IpAddr::V6(network))) => (address.to_bits() ^ network.to_bits(), 128),
+        _ => return false,
+    };
+    let host_bits = prefix.parse().ok().and_then(|prefix| width.checked_sub(prefix));
+    host_bits.is_some_and(|bits| u128::checked_shr(difference, bits).unwrap_or(0) == 0)
+}
+
+fn parse_address(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok().map(|address: IpAddr| address.to_canonical())
+}
+
+fn is_in_domain(host: &str, domain: &str) -> bool {
+    let [host, domain] = [host, domain].map(|name| name.trim_end_matches('.').to_ascii_lowercase());
+    !domain.is_empty() && host.strip_suffix(&domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn select(url: &str, variables: &[(&str, &str)]) -> Option<String> {
+        let read = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
+        select_proxy(&url.parse().unwrap(), read)
+    }
+
+    #[test]
+    fn loopback_is_never_proxied() {
+        let variables = [("HTTP_PROXY", "p:1"), ("HTTPS_PROXY", "p:2"), ("ALL_PROXY", "p:3")];
+        let local = ["127.0.0.1", "127.9.8.7", "127.1", "[::1]", "[::ffff:127.0.0.2]", "LocalHost.", "a.localhost"];
+        for host in local {
+            for scheme in ["http", "https"] {
+                assert_eq!(select(&format!("{scheme}://{host}:8200"), &variables), None, "{host}");
+            }
+        }
+        for host in ["128.0.0.1", "[::2]", "localhost.example", "notlocalhost"] {
+            assert_eq!(select(&format!("http://{host}"), &variables).unwrap(), "http://p:1");
+            assert_eq!(select(&format!("https://{host}"), &variables).unwrap(), "http://p:2");
+        }
+    }
+
+    #[test]
+    fn no_proxy_matches_domains_addresses_and_ranges() {
+        for (host, exceptions, is_direct) in [
+            ("a.example", "b.example, a.example", true),
+            ("x.a.example", ".A.example", true),
+            ("xa.example", "a.example,", false),
+            ("192.0.2.9", "*", true),
+            ("192.0.2.9", "192.0.2.9", true),
+            ("192.0.2.9", "192.0.2.0/28", true),
+            ("192.0.2.9", "192.0.2.0/29,192.0.2.9/33,2.9,::/0", false),
+            ("[2001:db8::1]", "2001:db8::/32", true),
+            ("[2001:db8::1]", "::/0", true),
+        ] {
+            let selected = select(&format!("https://{host}"), &[("all_proxy", "https://p"), ("no_proxy", exceptions)]);
+            assert_eq!(selected.as_deref(), (!is_direct).then_some("https://p"), "{host} with {exceptions}");
+        }
+    }
+}
