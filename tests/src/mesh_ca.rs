@@ -11,7 +11,7 @@ use std::{
 use carrack_authority::{
     id::{NodeId, Revision, Serial},
     key::{Der, KeyKind, Signer},
-    leaf::{LeafIssuer, LeafProfile},
+    leaf::{LeafIssuer, LeafProfile, NamesInUse},
     root::{Bridge, NewRoot, Root, RootPhase},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     x509::{
@@ -27,7 +27,7 @@ use carrack_host::{
     machine::{MachineClock, MachineEntropy},
 };
 use carrack_outside::provider::{
-    BridgeToSign, BuiltinProvider, CaProvider as _, IssuerToSign, RootRequest, SealTo, SuppliedRoot,
+    BridgeToSign, BuiltinProvider, CaProvider as _, IssuerToSign, RootHistory, RootRequest, SealTo, SuppliedRoot,
 };
 use carrack_raft::ports::{Entropy as _, WallClock as _};
 use tokio::runtime::Runtime;
@@ -90,6 +90,8 @@ impl MeshCa {
             lives_below: (DAY * 3, DAY * 365),
             bundle: Vec::new(),
             is_named_by_sha1: false,
+            history: RootHistory::default(),
+            dns_names: NamesInUse::default(),
         }
     }
 

@@ -13,19 +13,15 @@ use super::{
 };
 use crate::{
     id::Serial,
-    key::{Der, Signer},
+    key::{Der, PublicKey, Signer, SignerError},
     spiffe::TrustDomain,
 };
 
 /// The template of a bridge from one root to the next.
-pub fn bridge_template(
-    old_root: &CertificateFacts,
-    profile: &BridgeProfile<'_>,
-    signer: &dyn Signer,
-) -> Result<Der, IssueError> {
+pub fn bridge_template(old_root: &CertificateFacts, profile: &BridgeProfile<'_>) -> Result<Der, IssueError> {
     let dates = bridge_dates(old_root, profile)?;
     let template = Template { path_length: Some(BRIDGE_PATH_LENGTH), dates, name_constraints: None };
-    template.write(profile.new_root, profile.trust_domain, profile.serial, signer)
+    template.write(profile.new_root, profile.trust_domain, profile.serial, &PlaceholderSigner(&old_root.public_key))
 }
 
 /// The template of a self-signed twin of a company's intermediate CA: see [`super::certificate::sign_anchor`].
@@ -34,11 +30,24 @@ pub fn anchor_template(
     trust_domain: &TrustDomain,
     serial: Serial,
     name_constraints: Option<Vec<u8>>,
-    signer: &dyn Signer,
 ) -> Result<Der, IssueError> {
     let dates = Validity { not_before: own.not_before, not_after: own.not_after };
     let template = Template { path_length: own.path_length, dates, name_constraints };
-    template.write(own, trust_domain, serial, signer)
+    template.write(own, trust_domain, serial, &PlaceholderSigner(&own.public_key))
+}
+
+/// Gives a template the signature algorithm of the CA's key. Vault keeps the template's algorithm when the CA and the subject have the same
+/// type of key, and fails if that algorithm belongs to another type.
+struct PlaceholderSigner<'a>(&'a PublicKey);
+
+impl Signer for PlaceholderSigner<'_> {
+    fn public_key(&self) -> &PublicKey {
+        self.0
+    }
+
+    fn sign(&self, _message: &[u8]) -> Result<Vec<u8>, SignerError> {
+        Ok(vec![0])
+    }
 }
 
 struct Template {

@@ -21,6 +21,8 @@ pub(super) async fn show(
     let preview = fetch_preview(arguments, &status, client).await?;
     let is_bridged = preview["Bridged"].as_bool().unwrap_or(!arguments.without_cross_signing);
     let partner_wait = preview["PartnerWait"].as_str();
+    let next_root = preview["NextRoot"].as_str();
+    let is_company_signed = preview["FormerRootCompanySigned"] == true;
     let servers = client.read("/v1/carrack/members", &[]).await?.as_array().map_or(0, Vec::len);
     let configuration = client.read("/v1/connect/ca/configuration", &[]).await?;
     let set = in_effect(&configuration)["CSRMaxPerSecond"].as_u64().unwrap_or_default();
@@ -31,10 +33,20 @@ pub(super) async fn show(
         let in_use: u64 = active.into_iter().flat_map(|root| &root.leaves).map(|left| left.current).sum();
         return output.json(&json!({
             "Status": answer, "KeyType": key, "Servers": servers, "LeavesToReissue": in_use, "LeavesPerSecond": per_second,
-            "PartnerWait": partner_wait,
+            "PartnerWait": partner_wait, "NextRoot": next_root,
         }));
     }
-    let plan = Plan { status: &status, active, key, servers, per_second, is_bridged, partner_wait };
+    let plan = Plan {
+        status: &status,
+        active,
+        key,
+        servers,
+        per_second,
+        is_bridged,
+        partner_wait,
+        next_root,
+        is_company_signed,
+    };
     plan.lines().iter().try_for_each(|line| output.line(line))
 }
 
@@ -44,6 +56,7 @@ async fn fetch_preview(arguments: &RotateArguments, status: &CaStatus, client: &
     query.extend(arguments.key_type.clone().map(|key| ("key-type", key)));
     query.extend(arguments.without_cross_signing.then(|| ("without-cross-signing", "true".to_owned())));
     query.extend(arguments.skip_partner_wait.then(|| ("skip-partner-wait", "true".to_owned())));
+    query.extend(arguments.allow_self_signed.then(|| ("allow-self-signed", "true".to_owned())));
     match client.read(ROTATION, &query).await {
         // A server of a release that does not have the question.
         Err(CliError::Refused { status: 404 | 405, .. }) => Ok(Value::Null),
@@ -59,6 +72,9 @@ struct Plan<'a> {
     per_second: u64,
     is_bridged: bool,
     partner_wait: Option<&'a str>,
+    /// An external provider's description of the next root.
+    next_root: Option<&'a str>,
+    is_company_signed: bool,
 }
 
 impl Plan<'_> {
@@ -67,7 +83,15 @@ impl Plan<'_> {
         let datacenters: Vec<&str> = self.status.datacenters.iter().map(|it| it.name.as_str()).collect();
         let (key, servers, all) = (visible(&self.key), self.servers, visible(&datacenters.join(", ")));
         lines.push(format!("From root {}:", self.active.map_or_else(|| "-".into(), |root| visible(&root.id))));
-        lines.push(format!("  1. A new root with {key} is made and published in {all}."));
+        if let Some(next_root) = self.next_root {
+            lines.push(format!("  1. The next root is {}.", visible(next_root.trim_end_matches('.'))));
+            lines.push(format!("     It is published in {all}."));
+        } else {
+            lines.push(format!("  1. A new root with {key} is made and published in {all}."));
+        }
+        if self.is_company_signed {
+            lines.push("     Your company's CA signed the active root. A newly generated root is self-signed and does not chain to that CA.".into());
+        }
         lines.push(match self.is_bridged {
             true => "  2. The active root cross-signs it: each leaf comes with its issuer and that bridge, 3 certificates, while the bridge lasts.",
             false => "  2. No bridge: each leaf comes with its issuer, 2 certificates, and verifiers that do not know the new root fail \

@@ -12,12 +12,15 @@ use axum::response::Response;
 use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
-    key::{Der, KeyKind},
+    key::KeyKind,
     levels::WRITTEN_CONFIG,
     planted::{self, Bug},
     root::{Ca, NewRoot, Root, RootPhase},
     rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
-    x509::{CertificateFacts, pem, supplied::SuppliedError},
+    x509::{
+        CertificateFacts,
+        supplied::{SuppliedError, is_same_root},
+    },
 };
 use carrack_host::log;
 use carrack_outside::provider::{ProviderError, RootRequest, SuppliedRoot, SuppliedRootError, outside::Settings};
@@ -39,7 +42,7 @@ use super::{
     answer::Answer,
     call::{Call, View},
     error::HttpError,
-    rotation::{active, is_bridged, is_requested, signs_bridge},
+    rotation::{active, involves_external_provider, is_bridged, is_requested, signs_bridge},
     span,
 };
 
@@ -155,7 +158,10 @@ pub(super) async fn write(call: Call) -> Result<Response, HttpError> {
     };
     let mut rotation = root.map(|root| rotation_to(&call, view.state(), root, &wanted)).transpose()?.map(Box::new);
     let is_plan = call.parameters.flag("plan")?;
-    if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || chosen.moves_to.is_some()) {
+    // New settings for the active provider are not stored yet, and its old ones may no longer work.
+    let is_external = chosen.record.is_none()
+        && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
+    if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || is_external || chosen.moves_to.is_some()) {
         // Before a provider is written for nothing.
         view.state().check_may_rotate()?;
         rotation.is_bridged =
@@ -167,7 +173,12 @@ pub(super) async fn write(call: Call) -> Result<Response, HttpError> {
         return Ok(call.json(&Plan { rotates, bridged, next_root: chosen.next_root })?.into_response());
     }
     if let Some((expected, provider)) = chosen.record {
-        log::warn!(id = provider.id, place = provider.place, accessor = ?view.caller.accessor(), "an operator writes a CA provider");
+        log::warn!(
+            id = provider.id,
+            place = provider.place,
+            accessor = view.caller.accessor().map(log::display),
+            "an operator writes a CA provider"
+        );
         call.propose(Command::PutOutsideProvider { expected, provider }).await?;
     }
     let is_same = config == stored.config && rotation_period == view.state().rotation_period();
@@ -183,7 +194,11 @@ pub(super) async fn write(call: Call) -> Result<Response, HttpError> {
         call.parameters.number("cas")?.or(wanted.modify_index).filter(|_| !planted::is(Bug::ConfigurationNotCompared));
     let expected = read.map_or(stored.modified, Revision);
     let rotates = rotation.is_some();
-    log::warn!(rotates, accessor = ?view.caller.accessor(), "an operator changes the CA configuration");
+    log::warn!(
+        rotates,
+        accessor = view.caller.accessor().map(log::display),
+        "an operator changes the CA configuration"
+    );
     let proposed = call.propose(Command::SetCaConfig { expected, config, rotation_period, rotation }).await?;
     describe(&call, Revision(proposed.index), &wanted).await;
     if !rotates {
@@ -294,16 +309,7 @@ pub(super) fn expect_readers(state: &State, root: &NewRoot) -> Result<(), HttpEr
 fn in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
     let SuppliedRootError::Certificates(SuppliedError::AlreadyHere { other, .. }) = refused else { return None };
     let root = state.roots(Ca::Mesh).find(other)?;
-    let is_same = || {
-        let mut given = pem::decode_certificates(root_cert).unwrap_or_default();
-        let is_self_issued = |der: &Der| CertificateFacts::read(der.as_bytes()).is_ok_and(|it| it.is_self_issued());
-        if given.len() > 1 && given.last().is_some_and(is_self_issued) {
-            given.pop();
-        }
-        // Of a CA that another one has signed, what was given is above the anchor that was made for it.
-        given == root.made.chain || (given.first() == Some(&root.made.certificate) && given[1..] == root.made.chain[..])
-    };
-    (root_cert.trim().is_empty() || is_same()).then_some(root)
+    (root_cert.trim().is_empty() || is_same_root(root_cert, &root.made, state.now())).then_some(root)
 }
 
 /// The active root is brought: nothing is to be done, unless a rotation leads away from it.

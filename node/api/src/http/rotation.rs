@@ -12,7 +12,10 @@ use carrack_authority::{
     root::{Ca, Root},
     rotation::{ACK_TIMEOUT, Rotation, RotationCause, RotationControl, RotationRequest, WantedRoot},
     time::Timestamp,
-    x509::{CertificateFacts, supplied::can_bridge},
+    x509::{
+        CertificateFacts,
+        supplied::{can_bridge, is_below_another},
+    },
 };
 use carrack_host::log;
 use carrack_outside::provider::{ProviderError, Providers, RootRequest, signing::sha1_key_id};
@@ -38,8 +41,14 @@ pub(super) async fn start(call: Call) -> Result<Response, HttpError> {
     let wanted = Wanted::read(&call.body)?;
     let view = call.committed_view().await?;
     let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
+    let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
-    log::warn!(accessor = ?view.caller.accessor(), "an operator begins a rotation of the root");
+    if involves_external_provider(view.state(), &request) {
+        refuse_second(view.state())?;
+        view.state().check_may_rotate()?;
+        check_providers(&call, view.state(), &request, allows_self_signed).await?;
+    }
+    log::warn!(accessor = view.caller.accessor().map(log::display), "an operator begins a rotation of the root");
     let proposed = call.propose(Command::StartRotation(Box::new(request))).await;
     let proposed = proposed.map_err(|error| match error {
         // It says which one, and how it ends.
@@ -90,6 +99,9 @@ struct Possible {
     bridged: bool,
     /// How long the new root would be published before it is activated.
     partner_wait: Option<String>,
+    /// An external provider's description of the next root.
+    next_root: Option<String>,
+    former_root_company_signed: bool,
 }
 
 /// `GET /v1/carrack/ca/rotation`: what stands in the way of one, as the refusal that it would have; else where it would lead from. What
@@ -100,25 +112,45 @@ pub(super) async fn plan(call: Call) -> Result<Response, HttpError> {
     refuse_second(view.state())?;
     view.state().check_may_rotate()?;
     let partner_wait = wanted.partner_wait(&call, view.state())?;
+    let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
-    try_next(&call, view.state(), &request).await?;
-    if request.is_bridged {
-        signs_bridge(&call, view.state(), false, FLAG).await?;
-    }
-    let possible =
-        Possible { former_root: request.expected_active.to_string(), bridged: request.is_bridged, partner_wait };
+    let next_root = check_providers(&call, view.state(), &request, allows_self_signed).await?;
+    let possible = Possible {
+        former_root: request.expected_active.to_string(),
+        bridged: request.is_bridged,
+        partner_wait,
+        next_root: next_root.filter(|_| involves_external_provider(view.state(), &request)),
+        former_root_company_signed: is_below_another(&active(view.state())?.made),
+    };
     Ok(call.json(&possible)?.with_freshness(view.freshness).into_response())
 }
 
-/// Has the provider of the next root try what it needs.
-async fn try_next(call: &Call, state: &State, request: &RotationRequest) -> Result<(), HttpError> {
-    let WantedRoot::Made { provider, key_kind } = &request.wanted else { return Ok(()) };
+/// Whether the active root or the next one is held outside of the servers.
+pub(super) fn involves_external_provider(state: &State, request: &RotationRequest) -> bool {
+    let is_external = |provider: &str| state.outside_provider(provider).is_some();
+    state.roots(Ca::Mesh).active().is_some_and(|active| is_external(&active.made.provider))
+        || matches!(&request.wanted, WantedRoot::Made { provider, .. } if is_external(provider))
+}
+
+/// Fails if a provider would stall the rotation. Returns a description of the next root.
+async fn check_providers(
+    call: &Call,
+    state: &State,
+    request: &RotationRequest,
+    allows_self_signed: bool,
+) -> Result<Option<String>, HttpError> {
+    let WantedRoot::Made { provider, key_kind } = &request.wanted else { return Ok(None) };
     let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
     let name = format!("next-{}", state.index());
-    let next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, call.now(), name) };
+    let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, call.now(), name) };
+    next.history.allows_self_signed = allows_self_signed;
     let refused = |error: ProviderError| HttpError::BadRequest(chain_of(&error));
     let provider = call.edge.context.providers.named(state, provider).map_err(refused)?;
-    provider.try_next(&next).await.map(drop).map_err(refused)
+    let description = provider.try_next(&next).await.map_err(refused)?;
+    if request.is_bridged {
+        signs_bridge(call, state, false, FLAG).await?;
+    }
+    Ok(Some(description))
 }
 
 /// What a client asks for.
@@ -129,6 +161,7 @@ struct Wanted {
     pauses_before_activation: bool,
     ack_timeout: Duration,
     skips_partner_wait: bool,
+    allows_self_signed: bool,
 }
 
 impl Wanted {
@@ -140,6 +173,7 @@ impl Wanted {
         let pause_before = fields.some_text("PauseBefore")?;
         let ack_timeout = fields.span("AckTimeout")?.unwrap_or(ACK_TIMEOUT);
         let skips_partner_wait = fields.flag("SkipPartnerWait")?.unwrap_or_default();
+        let allows_self_signed = fields.flag("AllowSelfSigned")?.unwrap_or_default();
         fields.finish()?;
         let pauses_before_activation = match pause_before.as_deref() {
             None => false,
@@ -159,6 +193,7 @@ impl Wanted {
             pauses_before_activation,
             ack_timeout,
             skips_partner_wait,
+            allows_self_signed,
         })
     }
 
@@ -171,6 +206,7 @@ impl Wanted {
             pauses_before_activation: false,
             ack_timeout: ACK_TIMEOUT,
             skips_partner_wait: parameters.flag("skip-partner-wait")?,
+            allows_self_signed: parameters.flag("allow-self-signed")?,
         })
     }
 
@@ -328,7 +364,7 @@ pub(super) async fn control(call: Call) -> Result<Response, HttpError> {
     if control == RotationControl::SkipPartnerWait {
         require_skippable_wait(view.state())?;
     }
-    log::warn!(%rotation, ?control, accessor = ?view.caller.accessor(), "an operator steers a rotation of the root");
+    log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.caller.accessor().map(log::display), "an operator steers a rotation of the root");
     call.propose(Command::ControlRotation { rotation, control }).await?;
     call.yes()
 }
@@ -353,7 +389,7 @@ pub(super) async fn roll_back(call: Call) -> Result<Response, HttpError> {
         }
         view.state().require(ROTATIONS)?;
     }
-    log::warn!(%rotation, accessor = ?view.caller.accessor(), "an operator takes a rotation of the root back");
+    log::warn!(%rotation, accessor = view.caller.accessor().map(log::display), "an operator takes a rotation of the root back");
     call.propose(Command::RollBack { rotation }).await?;
     call.yes()
 }
@@ -362,7 +398,7 @@ pub(super) async fn roll_back(call: Call) -> Result<Response, HttpError> {
 pub(super) async fn taint(call: Call) -> Result<Response, HttpError> {
     let (root, reason, _) = read_root("the taint", &call.body)?;
     let view = call.committed_view().await?;
-    log::warn!(%root, accessor = ?view.caller.accessor(), "an operator taints a root");
+    log::warn!(%root, accessor = view.caller.accessor().map(log::display), "an operator taints a root");
     call.propose(Command::TaintRoot { root, reason }).await?;
     call.yes()
 }
@@ -371,7 +407,7 @@ pub(super) async fn taint(call: Call) -> Result<Response, HttpError> {
 pub(super) async fn revoke(call: Call) -> Result<Response, HttpError> {
     let (root, reason, is_forced) = read_root("the revocation", &call.body)?;
     let view = call.committed_view().await?;
-    log::warn!(%root, is_forced, accessor = ?view.caller.accessor(), "an operator revokes a root");
+    log::warn!(%root, is_forced, accessor = view.caller.accessor().map(log::display), "an operator revokes a root");
     call.propose(Command::RevokeRoot { root, reason, is_forced }).await?;
     call.yes()
 }
@@ -396,7 +432,11 @@ pub(super) async fn schedule(call: Call) -> Result<Response, HttpError> {
     let period = period.filter(|period| !period.is_zero());
     let view = call.committed_view().await?;
     let shown = period.map_or_else(|| "none".into(), span::format);
-    log::warn!(period = shown, accessor = ?view.caller.accessor(), "an operator sets how often the root is rotated");
+    log::warn!(
+        period = shown,
+        accessor = view.caller.accessor().map(log::display),
+        "an operator sets how often the root is rotated"
+    );
     call.propose(Command::SetRotationPeriod { period }).await?;
     call.yes()
 }

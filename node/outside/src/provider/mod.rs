@@ -1,6 +1,7 @@
 //! CA providers: whoever keeps a root's key. A provider does what a root does and never signs leaves, so issuing waits for nobody outside.
 
 pub mod builtin;
+mod history;
 pub mod outside;
 mod providers;
 pub mod signing;
@@ -16,6 +17,7 @@ use carrack_authority::{
     State,
     id::{KeyId, NodeId, Serial},
     key::{Der, KeyKind},
+    leaf::NamesInUse,
     outside::RequestedRoot,
     root::{Bridge, Ca, NewRoot, Root},
     spiffe::{Name, TrustDomain},
@@ -28,6 +30,7 @@ use futures::future::{BoxFuture, FutureExt};
 
 pub use self::{
     builtin::BuiltinProvider,
+    history::{Adoption, RootHistory},
     providers::Providers,
     supplied::{SuppliedRoot, SuppliedRootError},
 };
@@ -56,6 +59,10 @@ pub struct RootRequest {
     /// Whether its subject key identifier is SHA-1 over the key (RFC 5280 section 4.2.1.2, method 1): the active root's provider gives a
     /// bridge no other one.
     pub is_named_by_sha1: bool,
+    /// Which existing CAs the provider may adopt.
+    pub history: RootHistory,
+    /// The DNS names that the name constraints of the root must permit.
+    pub dns_names: NamesInUse,
 }
 
 impl RootRequest {
@@ -74,6 +81,8 @@ impl RootRequest {
             lives_below: (config.leaf_ttl, config.intermediate_ttl),
             bundle: state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect(),
             is_named_by_sha1: false,
+            history: RootHistory::new(state),
+            dns_names: NamesInUse::of(state),
         }
     }
 
@@ -93,6 +102,8 @@ impl RootRequest {
 pub struct Outlook {
     /// A root there that is newer than the active one, and that nobody asked for here.
     pub newer_root: Option<KeyId>,
+    /// A problem that does not stop the provider yet, such as a token that will expire.
+    pub warning: Option<String>,
 }
 
 /// The recipients of a sealed key.

@@ -7,7 +7,7 @@ use carrack_authority::{
     State,
     key::Der,
     outside::RequestedRoot,
-    root::{Bridge, NewRoot, Root},
+    root::{Bridge, Ca, NewRoot, Root},
     spiffe::TrustDomain,
     x509::authority::SignedCertificate,
 };
@@ -56,6 +56,17 @@ impl Providers {
     /// The one that keeps the key of a root.
     pub fn of(&self, state: &State, root: &Root) -> Result<Arc<dyn CaProvider>, ProviderError> {
         self.named(state, &root.made.provider)
+    }
+
+    /// Why the active root's provider cannot perform the scheduled rotations, if there is a schedule.
+    pub fn schedule_obstacle(&self, state: &State) -> Option<&'static str> {
+        state.rotation_period()?;
+        // A provider that cannot be opened is reported by the task that watches it.
+        let provider = self.of(state, state.roots(Ca::Mesh).active()?).ok()?;
+        (provider.bridges_by_request() && !provider.requests_bridges()).then_some(
+            "AWS Private CA cannot cross-sign its own next root; run `carrack ca rotate --without-cross-signing`, or move the root to \
+             another provider",
+        )
     }
 
     /// Those outside of the servers, to configure one.

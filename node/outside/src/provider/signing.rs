@@ -97,7 +97,9 @@ pub fn certified(
         bundle: &bundle,
         without_cross_signing,
     };
-    let SuppliedCertificates { root, chain } = check_supplied(pem, &wanted).map_err(SuppliedRootError::Certificates)?;
+    let supplied = check_supplied(pem, &wanted).map_err(SuppliedRootError::Certificates)?;
+    request.dns_names.check(&supplied).map_err(SuppliedRootError::Certificates)?;
+    let SuppliedCertificates { root, chain } = supplied;
     let (root, chain) = if root.facts.is_self_issued() {
         (root, chain)
     } else {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     id::{NodeId, Revision, Serial},
     key::{Der, KeyKind},
-    leaf::{LeafIssuer, LeafProfile},
+    leaf::{LeafIssuer, LeafProfile, NamesInUse},
     root::{NewRoot, Root, RootPhase},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     time::Timestamp,
@@ -27,7 +27,7 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 
-use super::{BuiltinProvider, CaProvider as _, IssuerToSign, RootRequest, SealTo};
+use super::{BuiltinProvider, CaProvider as _, IssuerToSign, RootHistory, RootRequest, SealTo};
 
 /// When everything is signed: 2026-11-22T12:00:00.500Z.
 pub(in crate::provider) const NOW: Timestamp = Timestamp(1_795_348_800_500);
@@ -74,6 +74,8 @@ impl Fixture {
             lives_below: (DAY * 3, DAY * 365),
             bundle: Vec::new(),
             is_named_by_sha1: false,
+            history: RootHistory::default(),
+            dns_names: NamesInUse::default(),
         }
     }
 

@@ -93,6 +93,9 @@ impl RotateTask {
     /// Without a bridge verifiers fail: only an operator decides to leave a provider that cannot cross-sign.
     fn expect_bridge(&self, state: &State, request: &RotationRequest) -> Result<(), StepError> {
         let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
+        if let Some(obstacle) = self.providers.schedule_obstacle(state).filter(|_| request.is_bridged) {
+            return Err(format!("a rotation is due ({}), but {obstacle}", request.cause.as_str()).into());
+        }
         if !request.is_bridged || self.providers.of(state, active)?.can_cross_sign() {
             return Ok(());
         }

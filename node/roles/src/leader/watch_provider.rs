@@ -14,7 +14,7 @@ use carrack_authority::{
     x509::supplied::can_bridge,
 };
 use carrack_host::log;
-use carrack_outside::provider::{Outlook, Providers};
+use carrack_outside::provider::{Adoption, Outlook, Providers, RootRequest};
 use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 
@@ -57,12 +57,14 @@ impl Task for WatchProviderTask {
             let (seen, ()) =
                 join(self.look_after(state, active.map(|active| &**active)), self.keep(state, &others)).await;
             let (Some(active), seen) = (active, seen?) else { return Ok(Step::Idle(LOOK_AGAIN)) };
-            match seen.newer_root.filter(|root| is_followed(state, active, root)) {
+            let step = match seen.newer_root.filter(|root| is_followed(state, active, root)) {
                 None => Ok(Step::Idle(LOOK_AGAIN)),
-                Some(root) => {
-                    let signs = self.providers.of(state, active)?.can_cross_sign();
-                    self.follow(state, active, root, signs).await
-                }
+                Some(root) => self.follow(state, active, root).await,
+            };
+            match (step, seen.warning) {
+                (Ok(Step::Idle(_)), Some(warning)) => Err(warning.into()),
+                (Err(error), Some(warning)) => Err(format!("{warning}; also, {}", chain_of(&*error)).into()),
+                (step, _) => step,
             }
         }
         .boxed()
@@ -94,8 +96,16 @@ impl WatchProviderTask {
         join_all(keep).await;
     }
 
-    async fn follow(&self, state: &State, active: &Root, root: KeyId, signs: bool) -> Result<Step, StepError> {
-        if !signs || !can_bridge(&active.made) {
+    async fn follow(&self, state: &State, active: &Root, root: KeyId) -> Result<Step, StepError> {
+        let provider = self.providers.of(state, active)?;
+        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let mut next = RootRequest::new(state, cluster, self.replica.log_time(), format!("next-{}", state.index()));
+        next.history.adoption = Adoption::Required;
+        // A rotation that cannot finish would block all others, and would start again after each rollback.
+        provider.try_next(&next).await.map_err(|error| {
+            format!("carrack does not rotate to the provider's new root {root}: {}", chain_of(&error))
+        })?;
+        if !provider.can_cross_sign() || !can_bridge(&active.made) {
             return Err(format!(
                 "the CA provider `{}` has the new root {root}, and the active one cannot cross-sign it: `carrack ca rotate \
                  --without-cross-signing` rotates to it all the same",

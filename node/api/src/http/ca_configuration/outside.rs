@@ -71,7 +71,8 @@ impl Chosen {
         let moved = Self::moved(call, state, settings).await;
         let (recorded, settings) = Self::record(call, moved.or_else(|| at_place(state, settings)), &request, settings)?;
         let stays = configured(state).is_some_and(|it| it.id == recorded.id);
-        if stays && recorded.new.is_none() {
+        let changes_key = request.key_kind != state.ca_config().config.key_kind;
+        if stays && recorded.new.is_none() && !changes_key {
             return Ok(Self::default());
         }
         let provider = call.edge.context.providers.with_settings(settings.kind(), &settings);
@@ -82,11 +83,12 @@ impl Chosen {
         if let Some(root) = root {
             provider.watch(Some(root)).await.map_err(refused)?;
         }
-        let next_root = match root.is_none() || settings.name_next_key() {
+        let next_root = match root.is_none() || changes_key || settings.name_next_key() {
             true => Some(provider.try_next(&request).await.map_err(refused)?),
             false => None,
         };
-        let (moves_to, next_root) = if stays { (None, None) } else { (Some(recorded.id), next_root) };
+        let (moves_to, next_root) =
+            if stays { (None, next_root.filter(|_| changes_key)) } else { (Some(recorded.id), next_root) };
         Ok(Self { record: recorded.new, moves_to, next_root })
     }
 

@@ -2,25 +2,32 @@
 //! tells nobody.
 
 use std::{
-    net::SocketAddr,
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use carrack_authority::x509::pem::{self, PEM_BYTES_MAX};
-use carrack_host::written_text::read_text;
+use carrack_authority::x509::pem::PEM_BYTES_MAX;
+use carrack_host::{
+    http_proxy::{is_loopback_host, proxy_for},
+    written_text::read_text,
+};
 use reqwest::{
-    Certificate, Identity, Method, Url,
+    Method, Proxy, StatusCode, Url,
     dns::{Addrs, Name, Resolve, Resolving},
     header::{CONTENT_TYPE, LOCATION},
     redirect::Policy,
 };
 use serde_json::Value;
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::sleep};
 use zeroize::Zeroizing;
 
-use super::settings::VaultSettings;
+use super::{
+    settings::VaultSettings,
+    tls::{self, Files},
+};
 use crate::platform::remote::{body_of, failed};
 
 /// How long one request may take: a server that is sealed or far away is not waited for.
@@ -31,6 +38,10 @@ const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 const SHOWN_CHARACTERS: usize = 300;
 /// How many files of `CAPath` are read.
 const CA_FILES_MAX: usize = 256;
+/// The pauses before the retries of a 412, which a replica returns until it has caught up with a recent write.
+const STALE_RETRY_PAUSES_MS: [u64; 5] = [100, 200, 400, 800, 1600];
+/// The number of servers with a cached client: the configured one, and the targets of its redirects.
+const CLIENTS_MAX: usize = 4;
 
 /// What cannot be had from a Vault, in words for an operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,7 +80,7 @@ pub(super) enum Trouble {
 /// What is asked.
 pub(super) struct Asked<'a> {
     pub(super) method: Method,
-    /// Below `/v1/`.
+    /// Below `/v1/`, with an optional query.
     pub(super) path: &'a str,
     pub(super) namespace: &'a str,
     pub(super) token: Option<&'a str>,
@@ -86,34 +97,24 @@ impl Asked<'_> {
 /// The connections to one server.
 pub(super) struct Connection {
     settings: Arc<VaultSettings>,
-    open: Mutex<Option<(Files, reqwest::Client)>>,
-}
-
-/// What the settings' files hold.
-#[derive(PartialEq, Eq)]
-struct Files {
-    authorities: Option<String>,
-    identity: Option<(Zeroizing<String>, Zeroizing<String>)>,
+    /// The clients by host and port, with the TLS files that they were built from.
+    clients: Mutex<BTreeMap<String, (Files, reqwest::Client)>>,
 }
 
 impl Connection {
     pub(super) fn new(settings: Arc<VaultSettings>) -> Self {
-        Self { settings, open: Mutex::const_new(None) }
+        Self { settings, clients: Mutex::default() }
     }
 
     /// The answer's JSON; null where it has none.
     pub(super) async fn ask(&self, asked: &Asked<'_>) -> Result<Value, Trouble> {
-        let client = self.client().await?;
-        let url = self.url(asked.path)?;
-        let mut answer = send(&client, url, asked).await?;
-        // A standby sends clients to the active server, unless it forwards what they ask.
-        if matches!(answer.status().as_u16(), 307 | 308) {
-            let to =
-                answer.headers().get(LOCATION).and_then(|to| to.to_str().ok()).and_then(|to| to.parse::<Url>().ok());
-            let is_as_safe = |to: &Url| to.scheme() == "https" || self.settings.address.starts_with("http://");
-            let to =
-                to.filter(is_as_safe).ok_or_else(|| Trouble::Away("it sends elsewhere, to no HTTPS address".into()))?;
-            answer = send(&client, to, asked).await?;
+        let mut answer = self.send_following_redirect(asked).await?;
+        for pause in STALE_RETRY_PAUSES_MS {
+            if answer.status() != StatusCode::PRECONDITION_FAILED {
+                break;
+            }
+            sleep(Duration::from_millis(pause)).await;
+            answer = self.send_following_redirect(asked).await?;
         }
         let status = answer.status().as_u16();
         let body = body_of(answer, ANSWER_BYTES_MAX).await.map_err(Trouble::Away)?;
@@ -135,54 +136,77 @@ impl Connection {
                 Err(Trouble::Unknown { what: what(), why: why() })
             }
             403 => Err(Trouble::Forbidden { what: what(), why: why() }),
+            412 => Err(Trouble::Away(format!("its replica has not caught up with the active server ({})", why()))),
             429 => Err(Trouble::Away("it limits the rate of requests: they are tried again".into())),
             503 => Err(Trouble::Away(format!("it is sealed or not ready ({}): an operator of it unseals it", why()))),
             _ => Err(Trouble::Refused { what: what(), why: why() }),
         }
     }
 
-    /// With a server name of its own the URL has that, and leads to the address all the same.
-    fn url(&self, path: &str) -> Result<Url, Trouble> {
-        let bad = |error: &dyn std::fmt::Display| Trouble::Away(format!("its Address cannot be used: {error}"));
-        let mut url = Url::parse(&self.settings.address).map_err(|error| bad(&error))?;
-        url.set_path(&format!("/v1/{path}"));
-        if let Some(name) = &self.settings.tls_server_name {
-            url.set_host(Some(name)).map_err(|error| bad(&error))?;
+    /// A standby redirects clients to the active server, unless it forwards their requests.
+    async fn send_following_redirect(&self, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
+        let url = Url::parse(&self.settings.address).and_then(|address| address.join(&format!("/v1/{}", asked.path)));
+        let url = url.map_err(|error| Trouble::Away(format!("its Address cannot be used: {error}")))?;
+        let answer = self.send_to(url.clone(), asked).await?;
+        if !matches!(answer.status().as_u16(), 307 | 308) {
+            return Ok(answer);
         }
-        Ok(url)
+        let location = answer.headers().get(LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
+        let is_local_http = |url: &Url| url.scheme() == "http" && url.host_str().is_some_and(is_loopback_host);
+        let target = location.filter(|to| to.scheme() == "https" || (is_local_http(&url) && is_local_http(to)));
+        let target = target.ok_or_else(|| {
+            Trouble::Away(
+                "it redirects to an address without HTTPS, which would expose the token; check its api_addr".into(),
+            )
+        })?;
+        self.send_to(target, asked).await
     }
 
-    async fn client(&self) -> Result<reqwest::Client, Trouble> {
+    async fn send_to(&self, mut url: Url, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
         let files = self.files().await?;
-        let mut open = self.open.lock().await;
-        if let Some((_, client)) = open.as_ref().filter(|(read, _)| *read == files) {
-            return Ok(client.clone());
+        // The proxy depends on the real destination, not on `TLSServerName`.
+        let proxy = proxy_for(&url);
+        let (key, host) = (url.origin().ascii_serialization(), url.host_str().unwrap_or_default().to_owned());
+        // reqwest takes the SNI and the name to verify from the URL, so the name goes there and a resolver leads to the real host. That
+        // fails for an IP address and through a proxy. With `CAFile`, carrack's own verifier checks the name in those cases.
+        let server_name = self.settings.tls_server_name.as_deref().filter(|name| {
+            let is_resolved_here = proxy.is_none() && name.parse::<IpAddr>().is_err();
+            url.scheme() == "https" && (is_resolved_here || files.authorities.is_none())
+        });
+        if let Some(name) = server_name {
+            url.set_host(Some(name)).map_err(|error| Trouble::Away(format!("TLSServerName is invalid: {error}")))?;
         }
-        let client = self.connect(&files).map_err(Trouble::Away)?;
-        *open = Some((files, client.clone()));
-        Ok(client)
+        let mut clients = self.clients.lock().await;
+        let cached = clients.get(&key).filter(|(read, _)| *read == files).map(|(_, client)| client.clone());
+        let client = if let Some(client) = cached {
+            client
+        } else {
+            let client = self.connect(&files, proxy, server_name.map(|_| host.as_str())).map_err(Trouble::Away)?;
+            if clients.len() >= CLIENTS_MAX {
+                clients.clear();
+            }
+            clients.insert(key, (files, client.clone()));
+            client
+        };
+        drop(clients);
+        send(&client, url, asked).await
     }
 
-    fn connect(&self, files: &Files) -> Result<reqwest::Client, String> {
-        // An error says that it is there already.
-        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-        let mut builder = reqwest::Client::builder().redirect(Policy::none()).timeout(ANSWERS_WITHIN);
-        if self.settings.tls_server_name.is_some() {
-            let address = Url::parse(&self.settings.address).map_err(|error| error.to_string())?;
-            let host = address.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-            builder = builder.dns_resolver(Arc::new(AddressOf(host)));
+    /// `real_host`: where to connect directly, if the URL contains `TLSServerName` instead.
+    fn connect(
+        &self,
+        files: &Files,
+        proxy: Option<String>,
+        real_host: Option<&str>,
+    ) -> Result<reqwest::Client, String> {
+        let mut builder = reqwest::Client::builder().no_proxy().redirect(Policy::none()).timeout(ANSWERS_WITHIN);
+        if let Some(proxy) = proxy {
+            // The value may contain a password, so the error does not repeat it.
+            builder = builder.proxy(Proxy::all(proxy).map_err(|_| "HTTPS_PROXY or ALL_PROXY is not a valid URL")?);
+        } else if let Some(host) = real_host {
+            builder = builder.dns_resolver(Arc::new(AddressOf(host.trim_matches(['[', ']']).to_owned())));
         }
-        if let Some(authorities) = &files.authorities {
-            let read = pem::decode_certificates(authorities).map_err(|error| format!("CAFile or CAPath: {error}"))?;
-            let read = read.iter().map(|der| Certificate::from_der(der.as_bytes())).collect::<Result<Vec<_>, _>>();
-            builder = builder.tls_certs_only(read.map_err(|error| format!("CAFile or CAPath: {}", failed(error)))?);
-        }
-        if let Some((certificates, key)) = &files.identity {
-            let both = Zeroizing::new(format!("{}\n{}", certificates.as_str(), key.as_str()));
-            let identity = Identity::from_pem(both.as_bytes());
-            builder = builder.identity(identity.map_err(|error| format!("CertFile and KeyFile: {}", failed(error)))?);
-        }
-        builder.build().map_err(failed)
+        tls::configure(builder, files, self.settings.tls_server_name.as_deref())?.build().map_err(failed)
     }
 
     async fn files(&self) -> Result<Files, Trouble> {
@@ -211,7 +235,9 @@ async fn send(client: &reqwest::Client, url: Url, asked: &Asked<'_>) -> Result<r
     if let Some(body) = asked.body {
         request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
     }
-    request.send().await.map_err(|error| Trouble::Away(format!("it does not answer: {}", failed(error))))
+    request.send().await.map_err(|error| {
+        Trouble::Away(tls::explain(&error).unwrap_or_else(|| format!("it does not answer: {}", failed(error))))
+    })
 }
 
 async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, Trouble> {
@@ -252,3 +278,6 @@ impl Resolve for AddressOf {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,11 @@
 //! Roots in Vault or OpenBao: a PKI mount holds their keys, and signs issuers and bridges. Leaves are never signed there.
 
 mod connection;
+mod next_root;
 mod permissions;
 mod session;
 pub mod settings;
+mod tls;
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +15,7 @@ use std::{
 
 use carrack_authority::{
     id::{KeyId, Serial},
-    key::{Der, KeyKind},
+    key::Der,
     root::{Bridge, NewRoot, Root},
     time::Timestamp,
     x509::{
@@ -27,7 +29,7 @@ use carrack_authority::{
         template::{anchor_template, bridge_template},
     },
 };
-use carrack_host::keys::{secret::KeyMaker, serial::random_serial};
+use carrack_host::keys::serial::random_serial;
 use carrack_raft::{error_chain::chain_of, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 use reqwest::Method;
@@ -36,12 +38,13 @@ use tokio::time::Instant;
 
 use self::{
     connection::{Asked, Connection, Trouble},
+    next_root::{NextRoot, backdating},
     permissions::Needs,
     session::Session,
     settings::VaultSettings,
 };
 use crate::provider::{
-    BridgeToSign, CaProvider, IssuerToSign, Outlook, ProviderError, RootRequest, certificate_error,
+    BridgeToSign, CaProvider, IssuerToSign, Outlook, ProviderError, RootRequest, certificate_error, history::root_id,
     outside::OutsidePorts, signing::name_constraints,
 };
 
@@ -62,7 +65,6 @@ pub struct VaultProvider {
     settings: Arc<VaultSettings>,
     connection: Arc<Connection>,
     session: Session,
-    maker: Arc<dyn KeyMaker>,
     entropy: Arc<dyn Entropy>,
     /// By which reference the mount knows a root.
     references: Mutex<BTreeMap<KeyId, String>>,
@@ -73,17 +75,23 @@ pub struct VaultProvider {
 /// An issuer of the mount: there a root is one too.
 struct Found {
     reference: String,
-    /// Whether a rotation has made it here: none but that one takes it.
-    is_made_here: bool,
+    /// Its `issuer_name`, which may be empty.
+    name: String,
     /// Its certificate and those above it, the nearest first.
     chain: String,
     facts: CertificateFacts,
 }
 
+impl Found {
+    /// Whether carrack generated it. Only the rotation that generated it may use it.
+    fn is_generated(&self) -> bool {
+        self.name.starts_with(MADE_HERE)
+    }
+}
+
 impl VaultProvider {
     /// The provider of these settings.
     pub(super) fn new(id: &str, settings: VaultSettings, ports: &OutsidePorts) -> Self {
-        let (maker, entropy) = (ports.maker.clone(), ports.entropy.clone());
         let settings = Arc::new(settings);
         let connection = Arc::new(Connection::new(settings.clone()));
         let session = Session::new(settings.clone(), connection.clone());
@@ -92,8 +100,7 @@ impl VaultProvider {
             settings,
             connection,
             session,
-            maker,
-            entropy,
+            entropy: ports.entropy.clone(),
             references: Mutex::default(),
             tried_at: Mutex::default(),
         }
@@ -139,20 +146,26 @@ impl VaultProvider {
 
     /// An issuer by its id or name, or `default`; `None`: there is none.
     async fn issuer(&self, reference: &str) -> Result<Option<Found>, ProviderError> {
-        let answer = match self.ask(Method::GET, &self.mount(&format!("issuer/{reference}/json")), None).await {
-            Ok(answer) => answer,
-            Err(Trouble::Refused { why, .. }) if is_absent(&why) => return Ok(None),
-            Err(trouble) => return Err(self.failed(&trouble)),
-        };
-        let data = &answer["data"];
+        self.fetch_issuer(reference).await?.map(|data| self.parse_issuer(reference, &data)).transpose()
+    }
+
+    async fn fetch_issuer(&self, reference: &str) -> Result<Option<Value>, ProviderError> {
+        match self.ask(Method::GET, &self.mount(&format!("issuer/{reference}/json")), None).await {
+            Ok(answer) => Ok(Some(answer["data"].clone())),
+            Err(Trouble::Refused { why, .. }) if is_absent(&why) => Ok(None),
+            Err(trouble) => Err(self.failed(&trouble)),
+        }
+    }
+
+    fn parse_issuer(&self, reference: &str, data: &Value) -> Result<Found, ProviderError> {
         let chain = data["ca_chain"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let chain: Vec<&str> = chain.collect();
         let own = data["certificate"].as_str().unwrap_or_default();
         let chain = if chain.is_empty() { own.to_owned() } else { chain.join("\n") };
         let reference = data["issuer_id"].as_str().unwrap_or(reference).to_owned();
-        let is_made_here = data["issuer_name"].as_str().is_some_and(|name| name.starts_with(MADE_HERE));
+        let name = data["issuer_name"].as_str().unwrap_or_default().to_owned();
         let facts = self.read(own)?;
-        Ok(Some(Found { reference, is_made_here, chain, facts }))
+        Ok(Found { reference, name, chain, facts })
     }
 
     fn read(&self, text: &str) -> Result<CertificateFacts, ProviderError> {
@@ -163,31 +176,14 @@ impl VaultProvider {
         read.map_err(|why| self.refused(format!("it answers with a certificate that cannot be used: {why}")))
     }
 
-    /// The root that lies in the mount already and is to be taken: its default issuer, unless the bundle has that.
-    async fn waiting_root(&self, request: &RootRequest) -> Result<Option<Found>, ProviderError> {
-        if let Some(found) = self.issuer(&request.name).await? {
-            return Ok(Some(found));
-        }
-        let bundle = request.bundle_facts().map_err(certificate_error)?;
-        let found = self.issuer("default").await?;
-        let is_new = |found: &Found| !bundle.iter().any(|root| root.public_key == found.facts.public_key);
-        let found = found.filter(|found| !found.is_made_here && is_new(found));
-        if let Some(found) = &found
-            && !self.has_key(found).await?
-        {
-            let (subject, place) = (name_text(&found.facts.subject), self.settings.place());
-            return Err(self.refused(format!(
-                "the default issuer `{subject}` at {place} is a certificate without its key, and can sign nothing: import the key too, or \
-                 make another issuer the default"
-            )));
-        }
-        Ok(found)
-    }
-
     /// The ids of the mount's issuers, and whether it has the key of each.
     async fn issuers(&self) -> Result<Vec<(String, bool)>, Trouble> {
-        let list = Method::from_bytes(b"LIST").unwrap_or(Method::GET);
-        let listed = self.ask(list, &self.mount("issuers"), None).await?;
+        // Many load balancers reject the `LIST` method.
+        let listed = match self.ask(Method::GET, &self.mount("issuers?list=true"), None).await {
+            // Vault responds to an empty list with a 404 that has no error message.
+            Err(Trouble::Refused { why, .. }) if is_absent(&why) || why == "status 404" => return Ok(Vec::new()),
+            listed => listed?,
+        };
         let (ids, about) = (listed["data"]["keys"].as_array(), &listed["data"]["key_info"]);
         let ids = ids.into_iter().flatten().filter_map(Value::as_str);
         Ok(ids.map(|id| (id.to_owned(), about[id]["key_id"] != "")).collect())
@@ -203,65 +199,6 @@ impl VaultProvider {
         }
     }
 
-    /// Refuses a mount whose certificates end before a root may.
-    async fn check_mount(&self, request: &RootRequest) -> Result<(), ProviderError> {
-        let path = format!("sys/internal/ui/mounts/{}", self.settings.root_path);
-        // Where there is no mount yet, or the token may not look at it, the root itself shows it.
-        let Ok(mount) = self.ask(Method::GET, &path, None).await else { return Ok(()) };
-        let longest = mount["data"]["config"]["max_lease_ttl"].as_u64().filter(|seconds| *seconds > 0);
-        let (leaf_ttl, intermediate_ttl) = request.lives_below;
-        let needed = leaf_ttl.saturating_add(intermediate_ttl);
-        if longest.is_none_or(|longest| Duration::from_secs(longest) >= needed) {
-            return Ok(());
-        }
-        let (place, hours) = (self.settings.place(), longest.unwrap_or_default() / 3600);
-        Err(self.refused(format!(
-            "certificates of the mount at {place} live for {hours} h at most, too short for a root above issuers and leaves: \
-             `vault secrets tune -max-lease-ttl={}h {}` comes first",
-            request.ttl.as_secs() / 3600,
-            self.settings.root_path
-        )))
-    }
-
-    async fn generate(&self, request: &RootRequest) -> Result<Found, ProviderError> {
-        self.check_mount(request).await?;
-        let (key_type, key_bits) = match request.key_kind {
-            KeyKind::EcP256 => ("ec", 256),
-            KeyKind::EcP384 => ("ec", 384),
-            KeyKind::Ed25519 => ("ed25519", 0),
-            KeyKind::Rsa2048 => ("rsa", 2048),
-            KeyKind::Rsa3072 => ("rsa", 3072),
-            KeyKind::Rsa4096 => ("rsa", 4096),
-        };
-        let ttl = format!("{}s", request.ttl.as_secs());
-        // Each root has a subject of its own: verifiers look for issuers by name.
-        let mut short = KeyId([0; 20]);
-        self.entropy.fill(&mut short.0);
-        let body = json!({
-            "common_name": ca_common_name("carrack root", "", &short),
-            "organization": request.trust_domain.as_str(),
-            "uri_sans": format!("spiffe://{}", request.trust_domain),
-            "exclude_cn_from_sans": true,
-            "key_type": key_type,
-            "key_bits": key_bits,
-            "ttl": ttl,
-            "issuer_name": request.name,
-        });
-        let path = self.mount("root/generate/internal");
-        match self.ask(Method::POST, &path, Some(&body)).await {
-            Err(Trouble::Refused { why, .. }) if why.contains(NO_MOUNT) => {
-                let mount =
-                    json!({ "type": "pki", "description": "roots of carrack", "config": { "max_lease_ttl": ttl } });
-                let at = format!("sys/mounts/{}", self.settings.root_path);
-                self.ask(Method::POST, &at, Some(&mount)).await.map_err(|trouble| self.failed(&trouble))?;
-                self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
-            }
-            made => drop(made.map_err(|trouble| self.failed(&trouble))?),
-        }
-        let made = self.issuer(&request.name).await?;
-        made.ok_or_else(|| self.refused("it has made a root, and does not show it".into()))
-    }
-
     async fn new_root(&self, found: &Found, request: &RootRequest) -> Result<NewRoot, ProviderError> {
         let SuppliedCertificates { root, chain } = self.check_root(found, request)?;
         let (root, chain) = match root.facts.is_self_issued() {
@@ -271,7 +208,7 @@ impl VaultProvider {
                 (self.anchor(found, &root, request).await?, above)
             }
         };
-        let id = root.facts.key_id.unwrap_or(root.facts.public_key.id);
+        let id = root_id(&root.facts);
         self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(id, found.reference.clone());
         Ok(NewRoot {
             id,
@@ -297,9 +234,18 @@ impl VaultProvider {
             bundle: &bundle,
             without_cross_signing: true,
         };
-        check_supplied(&found.chain, &wanted).map_err(|error| {
+        let checked = check_supplied(&found.chain, &wanted);
+        checked.and_then(|supplied| request.dns_names.check(&supplied).map(|()| supplied)).map_err(|error| {
             let (subject, place) = (name_text(&found.facts.subject), self.settings.place());
-            self.refused(format!("its root `{subject}` at {place} cannot be used: {}", of_mount(&error)))
+            let reason = match error {
+                SuppliedError::AlreadyHere { what: "subject", other } => format!(
+                    "root {other} in the trust bundle has the same subject, and verifiers cannot build a path between two roots with \
+                     one name; create an issuer with a different common name and make it the mount's default, or restore the previous \
+                     default and run `carrack ca rotate`"
+                ),
+                error => of_mount(&error),
+            };
+            self.refused(format!("its root `{subject}` at {place} cannot be used: {reason}"))
         })
     }
 
@@ -311,8 +257,7 @@ impl VaultProvider {
         request: &RootRequest,
     ) -> Result<SignedCertificate, ProviderError> {
         let constraints = name_constraints(&own.der);
-        let signer = self.maker.signer(&self.maker.make(KeyKind::EcP256)?)?;
-        let template = anchor_template(&own.facts, &request.trust_domain, self.serial(), constraints, &*signer);
+        let template = anchor_template(&own.facts, &request.trust_domain, self.serial(), constraints);
         let der = self.sign_template(&found.reference, &template.map_err(certificate_error)?).await?;
         let facts =
             CertificateFacts::read_signed_by(der.as_bytes(), &own.facts.public_key).map_err(certificate_error)?;
@@ -357,10 +302,7 @@ impl VaultProvider {
             found = None;
         }
         if found.is_none() {
-            let issuers = match self.issuers().await {
-                Err(Trouble::Refused { why, .. }) if is_absent(&why) => Vec::new(),
-                issuers => issuers.map_err(|trouble| self.failed(&trouble))?,
-            };
+            let issuers = self.issuers().await.map_err(|trouble| self.failed(&trouble))?;
             for (id, _) in issuers.iter().filter(|(_, has_key)| *has_key).take(ISSUERS_MAX) {
                 found = self.issuer(id).await?.filter(|found| found.facts.public_key == key);
                 if found.is_some() {
@@ -434,9 +376,9 @@ impl CaProvider for VaultProvider {
 
     fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            let found = match self.waiting_root(&request).await? {
-                Some(found) => found,
-                None => self.generate(&request).await?,
+            let found = match self.select_next_root(&request).await? {
+                NextRoot::Existing(found) => *found,
+                NextRoot::Generate { name, after } => self.generate(&request, &name, after).await?,
             };
             self.new_root(&found, &request).await
         }
@@ -462,6 +404,7 @@ impl CaProvider for VaultProvider {
                 "exclude_cn_from_sans": true,
                 "max_path_length": 0,
                 "skid": key.id.to_string(),
+                "not_before_duration": backdating(root.made.not_before, wanted.now),
                 "ttl": format!("{}s", wanted.ttl.min(left).as_secs()),
             });
             let path = self.mount(&format!("issuer/{reference}/sign-intermediate"));
@@ -490,8 +433,7 @@ impl CaProvider for VaultProvider {
             let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
             let BridgeToSign { trust_domain, now, serial, .. } = &wanted;
             let profile = BridgeProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
-            let signer = self.maker.signer(&self.maker.make(KeyKind::EcP256)?)?;
-            let template = bridge_template(&old_root, &profile, &*signer).map_err(certificate_error)?;
+            let template = bridge_template(&old_root, &profile).map_err(certificate_error)?;
             let certificate = self.sign_template(&self.reference(root).await?, &template).await?;
             let facts = check_bridge(certificate.as_bytes(), &old_root, &new_root).map_err(|error| {
                 self.refused(format!("the bridge that it has signed cannot be used: {}", chain_of(&error)))
@@ -517,12 +459,18 @@ impl CaProvider for VaultProvider {
     fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         async move {
             let place = self.settings.place();
-            let found = self.waiting_root(request).await?;
+            let found = match self.select_next_root(request).await? {
+                NextRoot::Existing(found) => Some(found),
+                NextRoot::Generate { .. } => None,
+            };
             let makes_mount = found.is_none() && !self.is_mounted().await;
             self.try_permissions(found.is_none(), makes_mount).await?;
             let Some(found) = found else {
                 self.check_mount(request).await?;
-                return Ok(format!("a new root that is generated at {place}"));
+                return Ok(format!(
+                    "a new root that is generated at {place}, self-signed, with an {} key",
+                    request.key_kind
+                ));
             };
             let checked = self.check_root(&found, request)?;
             Ok(format!("the root `{}` that is at {place}", name_text(&checked.root.facts.subject)))
@@ -533,13 +481,18 @@ impl CaProvider for VaultProvider {
     fn watch<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<Outlook, ProviderError>> {
         async move {
             self.session.keep().await.map_err(|trouble| self.failed(&trouble))?;
-            let Some(active) = active else { return Ok(Outlook::default()) };
+            let warning = self.session.expiry_warning().await;
+            let Some(active) = active else { return Ok(Outlook { newer_root: None, warning }) };
             self.reference(active).await?;
             self.try_permissions_again().await?;
             let found = self.issuer("default").await?;
-            let is_newer = |found: &Found| !found.is_made_here && found.facts.not_before > active.made.not_before;
-            let newer = found.filter(is_newer).map(|found| found.facts.key_id.unwrap_or(found.facts.public_key.id));
-            Ok(Outlook { newer_root: newer.filter(|id| *id != active.made.id) })
+            let key = CertificateFacts::read(active.made.certificate.as_bytes()).map_err(certificate_error)?.public_key;
+            let newer = found.filter(|found| {
+                !found.is_generated()
+                    && found.facts.not_before > active.made.not_before
+                    && found.facts.public_key != key
+            });
+            Ok(Outlook { newer_root: newer.map(|found| root_id(&found.facts)), warning })
         }
         .boxed()
     }

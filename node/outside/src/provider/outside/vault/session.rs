@@ -2,6 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_authority::time::Timestamp;
+use carrack_host::machine::MachineClock;
+use carrack_raft::ports::WallClock;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 use tokio::{sync::Mutex, time::Instant};
@@ -17,6 +20,11 @@ const WORTH_RENEWING: Duration = Duration::from_secs(60);
 /// The longest life that is counted.
 const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
+/// How long before its final expiry a token is reported, at most.
+const EXPIRY_NOTICE: Duration = Duration::from_secs(7 * 86_400);
+/// Vault rounds lease durations to whole seconds.
+const LEASE_ROUNDING: Duration = Duration::from_secs(2);
+
 /// The access of one server to a Vault.
 pub(super) struct Session {
     settings: Arc<VaultSettings>,
@@ -30,17 +38,75 @@ struct Held {
     renew_at: Option<Instant>,
     ends_at: Option<Instant>,
     is_renewable: bool,
+    /// The TTL that a renewal grants while the max TTL does not cap it.
+    full_ttl: Duration,
+    limit: Option<Limit>,
+}
+
+/// The expiry that no renewal can postpone.
+#[derive(Clone, Copy)]
+struct Limit {
+    expires_at: Timestamp,
+    /// How long before that time the token is reported.
+    notice: Duration,
+}
+
+impl Limit {
+    /// A short-lived token is reported only in the second half of its lifetime.
+    fn new(expires_at: Timestamp, lifetime: Duration) -> Self {
+        Self { expires_at, notice: EXPIRY_NOTICE.min(lifetime / 2) }
+    }
+}
+
+fn seconds(value: &Value) -> Duration {
+    Duration::from_secs(value.as_u64().unwrap_or_default()).min(LIFE_MAX)
 }
 
 impl Held {
     fn new(token: Arc<Secret>, life: &Value, is_renewable: bool) -> Self {
-        let life = Duration::from_secs(life.as_u64().unwrap_or_default()).min(LIFE_MAX);
+        let life = seconds(life);
         let now = Instant::now();
         let (renew_at, ends_at) = match life.is_zero() {
             true => (None, None),
             false => (Some(now + life / 2), Some(now + life)),
         };
-        Self { token, renew_at, ends_at, is_renewable }
+        Self { token, renew_at, ends_at, is_renewable, full_ttl: life, limit: None }
+    }
+
+    /// A configured token, from the `data` of `lookup-self`.
+    fn from_lookup(token: Arc<Secret>, data: &Value) -> Self {
+        let mut held = Self::new(token, &data["ttl"], data["renewable"] == true);
+        let (remaining, period, max_ttl) =
+            (held.full_ttl, seconds(&data["period"]), seconds(&data["explicit_max_ttl"]));
+        if remaining.is_zero() {
+            return held;
+        }
+        let granted = if period.is_zero() { seconds(&data["creation_ttl"]) } else { period };
+        held.full_ttl = if granted.is_zero() { remaining } else { granted };
+        // A restart or a new leader must not postpone the renewal that reveals the max TTL.
+        held.renew_at = Some(Instant::now() + remaining.saturating_sub(held.full_ttl / 2));
+        held.limit = if held.is_renewable {
+            let created = data["creation_time"].as_u64().filter(|_| !max_ttl.is_zero());
+            created.map(|created| Limit::new(Timestamp::from_seconds(created).plus(max_ttl), max_ttl))
+        } else {
+            Some(Limit::new(MachineClock.now().plus(remaining), held.full_ttl))
+        };
+        held
+    }
+
+    /// The token after a renewal. A shortened lease is the only sign of a max TTL that is set on the auth method or the server.
+    fn renewed(&self, auth: &Value) -> Self {
+        let renewed = Self::new(self.token.clone(), &auth["lease_duration"], auth["renewable"] == true);
+        let lease = renewed.full_ttl;
+        let expires_at = MachineClock.now().plus(lease);
+        let limit = match self.limit {
+            limit if lease + LEASE_ROUNDING >= self.full_ttl => limit,
+            // Keeping the first estimate keeps the text of the warning stable, so it is logged once.
+            Some(limit) if limit.expires_at <= expires_at.plus(LEASE_ROUNDING) => Some(limit),
+            _ => Some(Limit { expires_at, notice: EXPIRY_NOTICE }),
+        };
+        let limit = limit.filter(|limit| expires_at <= limit.expires_at.plus(WORTH_RENEWING));
+        Self { full_ttl: self.full_ttl, limit, ..renewed }
     }
 }
 
@@ -89,8 +155,7 @@ impl Session {
         if due.is_renewable {
             match self.ask("auth/token/renew-self", Some(&token), Some(&json!({}))).await {
                 Ok(answer) => {
-                    let auth = &answer["auth"];
-                    let renewed = Held::new(token, &auth["lease_duration"], auth["renewable"] == true);
+                    let renewed = due.renewed(&answer["auth"]);
                     let is_ending = renewed.ends_at.is_some_and(|at| at <= Instant::now() + WORTH_RENEWING);
                     *held = Some(renewed);
                     if !is_ending || !is_own {
@@ -103,13 +168,22 @@ impl Session {
         }
         if is_own {
             *held = Some(self.log_in().await?);
-            return Ok(());
         }
-        let left = held.as_ref().and_then(|held| held.ends_at).map(|at| at.saturating_duration_since(Instant::now()));
-        Err(Trouble::Away(format!(
-            "its Token cannot be renewed and ends in {} minutes: write another one with `carrack ca config Token=@FILE`, or use AuthMethod",
-            left.unwrap_or_default().as_secs() / 60
-        )))
+        Ok(())
+    }
+
+    /// Reports a configured `Token` that will soon expire for good. An auth method or a Vault agent replaces its tokens by itself.
+    pub(super) async fn expiry_warning(&self) -> Option<String> {
+        let Login::Token(_) = self.settings.login else { return None };
+        let held = self.held.lock().await;
+        let (held, place) = (held.as_ref()?, self.settings.place());
+        let limit = held.limit.filter(|limit| limit.expires_at.since(MachineClock.now()) <= limit.notice)?;
+        let cause = if held.is_renewable { "reaches its max TTL" } else { "cannot be renewed" };
+        Some(format!(
+            "the Vault token for {place} {cause} and expires at {}; replace it with `carrack ca config Token=@FILE`, preferably with a \
+             periodic token, or use AuthMethod",
+            limit.expires_at.floor_to_second()
+        ))
     }
 
     async fn log_in(&self) -> Result<Held, Trouble> {
@@ -123,7 +197,7 @@ impl Session {
                 let token = Arc::new(token.clone());
                 let found = self.ask("auth/token/lookup-self", Some(&token), None).await;
                 match found {
-                    Ok(found) => Ok(Held::new(token, &found["data"]["ttl"], found["data"]["renewable"] == true)),
+                    Ok(found) => Ok(Held::from_lookup(token, &found["data"])),
                     // A token may not be allowed to look at itself, and work all the same.
                     Err(Trouble::Forbidden { .. }) => Ok(Held::new(token, &Value::Null, false)),
                     Err(trouble) => Err(trouble),

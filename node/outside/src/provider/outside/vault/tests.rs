@@ -9,7 +9,10 @@ use carrack_raft::ports::NamedThreads;
 use serde_json::{Value, json};
 
 use super::{settings::Login, *};
-use crate::provider::testing::{DAY, Fixture};
+use crate::provider::{
+    Adoption,
+    testing::{DAY, Fixture, NOW},
+};
 
 const RIGHTS: [&str; 4] =
     ["issuers", "issuer/default/json", "issuer/default/sign-intermediate", "issuer/default/sign-self-issued"];
@@ -44,7 +47,7 @@ impl Fake {
             _ if self.certificate.is_empty() => {
                 error(404, "no handler for route \"roots/issuer/default/json\". route entry not found.")
             }
-            "/v1/roots/issuers" => {
+            "/v1/roots/issuers?list=true" => {
                 let about = json!({ "one": { "key_id": if self.has_no_key { "" } else { "k" } } });
                 (200, json!({ "data": { "keys": ["one"], "key_info": about } }))
             }
@@ -62,7 +65,8 @@ impl Fake {
         let answer = move |request: Request| {
             let fake = self.clone();
             async move {
-                let path = request.uri().path().to_owned();
+                assert!(["GET", "POST"].contains(&request.method().as_str()), "{}", request.method());
+                let path = request.uri().to_string();
                 let token = request.headers().get("x-vault-token").map(|token| token.to_str().unwrap().to_owned());
                 let body: Bytes = axum::body::to_bytes(request.into_body(), 1 << 20).await.unwrap();
                 let body = serde_json::from_slice(&body).unwrap_or_default();
@@ -135,4 +139,31 @@ async fn where_nothing_is_mounted_the_token_must_be_allowed_to_mount() {
             .unwrap()
             .starts_with("a new root that is generated")
     );
+}
+
+#[tokio::test]
+async fn the_default_issuer_is_adopted_only_if_it_is_newer_than_the_active_root() {
+    let (fixture, root, fake) = root().await;
+    let provider = fake.provider("good").await;
+    for (active_since, is_adopted) in
+        [(root.made.not_before.minus(DAY), true), (root.made.not_before, false), (NOW, false)]
+    {
+        // The trust bundle does not contain the default issuer, as after pruning.
+        let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
+        let other = fixture.root(KeyKind::EcP256, DAY * 3650).await.made;
+        request.history.active = Some(NewRoot { provider: "vault".into(), not_before: active_since, ..other });
+        let next = provider.try_next(&request).await.unwrap();
+        assert_eq!(next.starts_with("the root `"), is_adopted, "{next}");
+        request.history.adoption = Adoption::Required;
+        assert_eq!(provider.try_next(&request).await.is_ok(), is_adopted);
+    }
+}
+
+#[tokio::test]
+async fn an_unusable_default_issuer_does_not_block_an_automatic_rotation() {
+    let (fixture, _, fake) = root().await;
+    let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
+    request.history.adoption = Adoption::Optional;
+    let keyless = Fake { has_no_key: true, ..fake }.provider("good").await;
+    assert!(keyless.try_next(&request).await.unwrap().starts_with("a new root that is generated"));
 }

@@ -1,0 +1,73 @@
+//! The roots that a datacenter has used, for a provider that can adopt an existing CA instead of generating a key.
+
+use carrack_authority::{
+    State,
+    id::KeyId,
+    levels::BANNED_ROOT_KEYS,
+    root::{Ca, NewRoot},
+    rotation::{RotationCause, RotationEnd},
+    x509::CertificateFacts,
+};
+
+/// How a rotation treats a CA that an operator has put into the provider.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Adoption {
+    /// Adopt it, and fail if it is unusable. Generate a key if there is none.
+    #[default]
+    Preferred,
+    /// Adopt it or fail. Never generate a key.
+    Required,
+    /// Generate a key unless it is usable. No operator is present to see an error.
+    Optional,
+}
+
+/// Decides which existing CAs may become the next root.
+#[derive(Clone, Debug, Default)]
+pub struct RootHistory {
+    /// The active root.
+    pub active: Option<NewRoot>,
+    /// How to treat an existing CA.
+    pub adoption: Adoption,
+    /// Whether a self-signed root may replace a company-signed one.
+    pub allows_self_signed: bool,
+    state: State,
+}
+
+impl RootHistory {
+    /// The history of a datacenter. The running rotation, if any, sets the policy.
+    pub fn new(state: &State) -> Self {
+        let cause = state.rotation().map(|rotation| rotation.cause);
+        Self {
+            active: state.roots(Ca::Mesh).active().map(|root| root.made.clone()),
+            adoption: match cause {
+                None | Some(RotationCause::Operator | RotationCause::Configuration) => Adoption::Preferred,
+                Some(RotationCause::FollowsProvider) => Adoption::Required,
+                Some(_) => Adoption::Optional,
+            },
+            // The stored rotation has no field for the confirmation, so the API checks it before an operator's rotation starts.
+            allows_self_signed: matches!(cause, Some(RotationCause::Operator | RotationCause::Compromise)),
+            state: state.clone(),
+        }
+    }
+
+    /// Whether the key of this CA was revoked or tainted.
+    pub fn is_banned(&self, ca: &CertificateFacts) -> bool {
+        self.state.is_root_key_banned(&ca.public_key.id)
+    }
+
+    /// Whether this CA was active and must not be adopted again, even after it has left the trust bundle.
+    pub fn is_former_root(&self, ca: &CertificateFacts) -> bool {
+        let id = root_id(ca);
+        let rolled_back = self.state.taken_back().filter(|last| last.end == RotationEnd::RolledBack);
+        // Without the list of banned keys, a pruned root cannot be told from a revoked one.
+        let unknown_fate = self.state.last_rotation().filter(|_| !self.state.supports(BANNED_ROOT_KEYS));
+        self.is_banned(ca)
+            || rolled_back.is_some_and(|last| last.rotation.root == Some(id))
+            || unknown_fate.is_some_and(|last| last.rotation.former == id)
+    }
+}
+
+/// The ID that this CA has as a root.
+pub(super) fn root_id(ca: &CertificateFacts) -> KeyId {
+    ca.key_id.unwrap_or(ca.public_key.id)
+}

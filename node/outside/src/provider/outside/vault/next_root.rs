@@ -1,0 +1,252 @@
+//! Selects the next root of a mount: the default issuer if an operator has put a new one there, and otherwise a generated key.
+//! An issuer is new only if its `notBefore` is later than that of every root that carrack is known to have used in the mount.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    id::KeyId,
+    key::KeyKind,
+    time::Timestamp,
+    x509::{CertificateFacts, ca_common_name, name_text, supplied::is_below_another},
+};
+use futures::future::try_join_all;
+use reqwest::Method;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{Found, ISSUERS_MAX, MADE_HERE, NO_MOUNT, VaultProvider, connection::Trouble};
+use crate::provider::{Adoption, ProviderError, RootRequest, certificate_error};
+
+/// Vault's default `not_before_duration`.
+const BACKDATING_MAX: Duration = Duration::from_secs(30);
+/// Vault treats zero as its default.
+const BACKDATING_MIN: Duration = Duration::from_secs(1);
+/// The number of issuers that are fetched concurrently.
+const CONCURRENT_READS: usize = 8;
+/// The number of issuer names that one rotation tries. Rotation IDs, and so names, repeat after a backup is restored.
+const NAMES_MAX: usize = 8;
+
+/// The source of the next root.
+pub(super) enum NextRoot {
+    /// An issuer that is in the mount.
+    Existing(Box<Found>),
+    /// A new key with this issuer name. Its certificate must not be valid before `after`.
+    Generate { name: String, after: Timestamp },
+}
+
+/// What carrack knows about its earlier use of a mount.
+struct MountUse {
+    /// The latest `notBefore` of the roots that it has used there.
+    newest: Option<Timestamp>,
+    has_active_root: bool,
+    has_generated_root: bool,
+}
+
+/// The `not_before_duration` for a certificate that must not be valid before `earliest`.
+pub(super) fn backdating(earliest: Timestamp, now: Timestamp) -> String {
+    let duration = now.since(earliest).saturating_sub(BACKDATING_MIN).clamp(BACKDATING_MIN, BACKDATING_MAX);
+    format!("{}s", duration.as_secs())
+}
+
+impl VaultProvider {
+    /// Plans and rotations both call this, so a plan predicts the rotation. It changes nothing in Vault.
+    pub(super) async fn select_next_root(&self, request: &RootRequest) -> Result<NextRoot, ProviderError> {
+        let (history, place) = (&request.history, self.settings.place());
+        let bundle = request.bundle_facts().map_err(certificate_error)?;
+        let was_used = |ca: &CertificateFacts| {
+            history.is_former_root(ca) || bundle.iter().any(|root| root.public_key == ca.public_key)
+        };
+        let usage = self.mount_use(request, &was_used).await?;
+        let after = usage.newest.unwrap_or(Timestamp::EPOCH);
+        let own = self.own_issuer(request, after, &was_used).await?;
+        if matches!(own, NextRoot::Existing(_)) {
+            return Ok(own);
+        }
+        let default = self.issuer("default").await?.filter(|found| !found.is_generated());
+        let is_new = |found: &Found| {
+            !was_used(&found.facts) && usage.newest.is_none_or(|newest| found.facts.not_before > newest)
+        };
+        let is_default_company_signed = default.as_ref().is_some_and(|found| !found.facts.is_self_issued());
+        let next = match default {
+            Some(found) if is_new(&found) => match self.check_adoptable(&found, request).await {
+                Ok(()) => NextRoot::Existing(Box::new(found)),
+                // The task that watches the provider reports the unusable issuer.
+                Err(_) if history.adoption == Adoption::Optional => own,
+                Err(error) => return Err(error),
+            },
+            default if history.adoption == Adoption::Required => {
+                let reason = if default.is_some_and(|found| history.is_banned(&found.facts)) {
+                    "has a key that was revoked or tainted"
+                } else {
+                    "is not a new CA"
+                };
+                return Err(self.refused(format!(
+                    "the default issuer at {place} {reason}; make an issuer with a new key the default, or run `carrack ca rotate`"
+                )));
+            }
+            _ => own,
+        };
+        if history.allows_self_signed || matches!(&next, NextRoot::Existing(found) if !found.facts.is_self_issued()) {
+            return Ok(next);
+        }
+        if usage.has_active_root && history.active.as_ref().is_some_and(is_below_another) {
+            return Err(self.refused(format!(
+                "the active root at {place} is signed by your company's CA, and the next root would be self-signed; to stay under that \
+                 CA, have it sign a new intermediate and make that the mount's default issuer; to leave it, run `carrack ca rotate \
+                 --allow-self-signed` (API: AllowSelfSigned)"
+            )));
+        }
+        if is_default_company_signed && !usage.has_active_root && !usage.has_generated_root {
+            return Err(self.refused(format!(
+                "the company-signed default issuer at {place} cannot be adopted, because carrack has already used it or a newer issuer \
+                 of that mount; have a new intermediate signed and make it the default, or use an empty mount for a self-signed root"
+            )));
+        }
+        Ok(next)
+    }
+
+    /// The issuer that this rotation generated before it was interrupted, or else an unused name for one.
+    async fn own_issuer(
+        &self,
+        request: &RootRequest,
+        after: Timestamp,
+        was_used: &(dyn Fn(&CertificateFacts) -> bool + Sync),
+    ) -> Result<NextRoot, ProviderError> {
+        for attempt in 0..NAMES_MAX {
+            let name = if attempt == 0 { request.name.clone() } else { format!("{}-{attempt}", request.name) };
+            match self.issuer(&name).await? {
+                None => return Ok(NextRoot::Generate { name, after }),
+                Some(found) if was_used(&found.facts) || found.facts.not_before < after => {}
+                Some(found) => return Ok(NextRoot::Existing(Box::new(found))),
+            }
+        }
+        Err(self.refused(format!(
+            "{NAMES_MAX} outdated issuers at {} have the name {}; run `carrack ca rollback` and rotate again",
+            self.settings.place(),
+            request.name
+        )))
+    }
+
+    async fn mount_use(
+        &self,
+        request: &RootRequest,
+        was_used: &(dyn Fn(&CertificateFacts) -> bool + Sync),
+    ) -> Result<MountUse, ProviderError> {
+        let active = request.history.active.as_ref();
+        if let Some(active) = active.filter(|active| active.provider == self.id) {
+            return Ok(MountUse { newest: Some(active.not_before), has_active_root: true, has_generated_root: false });
+        }
+        let mut usage = MountUse { newest: None, has_active_root: false, has_generated_root: false };
+        // A mount without a default issuer offers nothing to adopt.
+        if self.fetch_issuer("default").await?.is_none() {
+            return Ok(usage);
+        }
+        let issuers = match self.issuers().await {
+            Ok(issuers) => issuers,
+            Err(trouble) => {
+                // This error lists all missing permissions at once.
+                self.try_permissions(false, false).await?;
+                return Err(self.failed(&trouble));
+            }
+        };
+        let active = active.map(|active| CertificateFacts::read(active.certificate.as_bytes()));
+        let active_key = active.transpose().map_err(certificate_error)?.map(|active| active.public_key);
+        // Issuer names have the form `carrack-CLUSTER-ROTATION`.
+        let cluster = |name: &str| Some(name.strip_prefix(MADE_HERE)?.split('-').next()?.to_owned());
+        let with_key = issuers.into_iter().filter_map(|(id, has_key)| has_key.then_some(id));
+        let ids: Vec<String> = with_key.take(ISSUERS_MAX).collect();
+        for ids in ids.chunks(CONCURRENT_READS) {
+            let reads: Vec<_> = ids.iter().map(|id| self.fetch_issuer(id)).collect();
+            for (id, data) in ids.iter().zip(try_join_all(reads).await?) {
+                // A certificate that carrack cannot parse has never been its root.
+                let Some(found) = data.and_then(|data| self.parse_issuer(id, &data).ok()) else { continue };
+                let is_own = found.is_generated() && cluster(&found.name) == cluster(&request.name);
+                usage.has_generated_root |= is_own;
+                usage.has_active_root |= active_key.as_ref() == Some(&found.facts.public_key);
+                if is_own || was_used(&found.facts) {
+                    usage.newest = usage.newest.max(Some(found.facts.not_before));
+                }
+            }
+        }
+        Ok(usage)
+    }
+
+    async fn check_adoptable(&self, found: &Found, request: &RootRequest) -> Result<(), ProviderError> {
+        if !self.has_key(found).await? {
+            let (subject, place) = (name_text(&found.facts.subject), self.settings.place());
+            return Err(self.refused(format!(
+                "the default issuer `{subject}` at {place} is a certificate without its key, and can sign nothing: import the key too, or \
+                 make another issuer the default"
+            )));
+        }
+        self.check_root(found, request).map(drop)
+    }
+
+    /// Refuses a mount whose certificates end before a root may.
+    pub(super) async fn check_mount(&self, request: &RootRequest) -> Result<(), ProviderError> {
+        let path = format!("sys/internal/ui/mounts/{}", self.settings.root_path);
+        // Where there is no mount yet, or the token may not look at it, the root itself shows it.
+        let Ok(mount) = self.ask(Method::GET, &path, None).await else { return Ok(()) };
+        let longest = mount["data"]["config"]["max_lease_ttl"].as_u64().filter(|seconds| *seconds > 0);
+        let (leaf_ttl, intermediate_ttl) = request.lives_below;
+        let needed = leaf_ttl.saturating_add(intermediate_ttl);
+        if longest.is_none_or(|longest| Duration::from_secs(longest) >= needed) {
+            return Ok(());
+        }
+        let (place, hours) = (self.settings.place(), longest.unwrap_or_default() / 3600);
+        Err(self.refused(format!(
+            "certificates of the mount at {place} live for {hours} h at most, too short for a root above issuers and leaves: \
+             `vault secrets tune -max-lease-ttl={}h {}` comes first",
+            request.ttl.as_secs() / 3600,
+            self.settings.root_path
+        )))
+    }
+
+    /// Generates a root that does not appear older than `after`. Otherwise the previous root would count as the newer one.
+    pub(super) async fn generate(
+        &self,
+        request: &RootRequest,
+        name: &str,
+        after: Timestamp,
+    ) -> Result<Found, ProviderError> {
+        self.check_mount(request).await?;
+        let delay = BACKDATING_MIN.saturating_mul(2).saturating_sub(request.now.since(after));
+        sleep(delay).await;
+        let (key_type, key_bits) = match request.key_kind {
+            KeyKind::EcP256 => ("ec", 256),
+            KeyKind::EcP384 => ("ec", 384),
+            KeyKind::Ed25519 => ("ed25519", 0),
+            KeyKind::Rsa2048 => ("rsa", 2048),
+            KeyKind::Rsa3072 => ("rsa", 3072),
+            KeyKind::Rsa4096 => ("rsa", 4096),
+        };
+        let ttl = format!("{}s", request.ttl.as_secs());
+        // Each root has a subject of its own: verifiers look for issuers by name.
+        let mut short = KeyId([0; 20]);
+        self.entropy.fill(&mut short.0);
+        let body = json!({
+            "common_name": ca_common_name("carrack root", "", &short),
+            "organization": request.trust_domain.as_str(),
+            "uri_sans": format!("spiffe://{}", request.trust_domain),
+            "exclude_cn_from_sans": true,
+            "key_type": key_type,
+            "key_bits": key_bits,
+            "ttl": ttl,
+            "issuer_name": name,
+            "not_before_duration": backdating(after, request.now.plus(delay)),
+        });
+        let path = self.mount("root/generate/internal");
+        match self.ask(Method::POST, &path, Some(&body)).await {
+            Err(Trouble::Refused { why, .. }) if why.contains(NO_MOUNT) => {
+                let mount =
+                    json!({ "type": "pki", "description": "roots of carrack", "config": { "max_lease_ttl": ttl } });
+                let at = format!("sys/mounts/{}", self.settings.root_path);
+                self.ask(Method::POST, &at, Some(&mount)).await.map_err(|trouble| self.failed(&trouble))?;
+                self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
+            }
+            made => drop(made.map_err(|trouble| self.failed(&trouble))?),
+        }
+        let made = self.issuer(name).await?;
+        made.ok_or_else(|| self.refused("it has made a root, and does not show it".into()))
+    }
+}

@@ -1,0 +1,216 @@
+//! Rotations inside a PKI mount, against Vault and OpenBao: every pair of key types, which issuers are adopted, and token expiry.
+
+use std::{fs, path::Path};
+
+use carrack_tests::{cluster::Cluster, openssl::expect_openssl, vault_server::VaultServer, wait};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{PATIENCE, openbao, vault};
+
+/// Each ordered pair of key types appears once as neighbors.
+const KEY_TYPES: [&str; 10] = ["rsa", "rsa", "ec", "ec", "ed25519", "ed25519", "rsa", "ed25519", "ec", "rsa"];
+
+#[test]
+fn rotations_in_vault() {
+    run_scenarios(&vault());
+}
+
+#[test]
+fn rotations_in_openbao() {
+    run_scenarios(&openbao());
+}
+
+fn run_scenarios(program: &Path) {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let setup = Setup { vault: VaultServer::start(program), cluster: Cluster::form(1), directory };
+    setup.roots_cross_sign_and_never_return();
+    setup.intermediates_cross_sign_and_need_confirmation();
+    setup.a_root_with_the_same_name_is_refused();
+    setup.a_token_near_its_max_ttl_is_reported();
+}
+
+struct Setup {
+    vault: VaultServer,
+    cluster: Cluster,
+    directory: TempDir,
+}
+
+impl Setup {
+    fn roots_cross_sign_and_never_return(&self) {
+        self.vault.mount("roots");
+        // With this little backdating, a root that Vault generates with its defaults would appear older.
+        let first = json!({ "common_name": "First", "key_type": "rsa", "ttl": "87600h", "not_before_duration": "1s" });
+        self.post("roots/root/generate/internal", &first);
+        let mut seen = vec![self.move_to("roots")];
+        for key_type in &KEY_TYPES[1..] {
+            let key_type = match *key_type {
+                "rsa" => "rsa-2048",
+                "ec" => "ec-p256",
+                other => other,
+            };
+            let active =
+                self.check_cross_signing(|| drop(self.run(&["ca", "rotate", "--yes", "--key-type", key_type])));
+            assert!(!seen.contains(&active), "{active} was active before");
+            seen.push(active);
+        }
+        self.run(&["ca", "config", "Provider=consul"]);
+        self.wait_for_rotation();
+        assert!(!seen.contains(&self.move_to("roots")), "an old root is active after the return to Vault");
+    }
+
+    fn intermediates_cross_sign_and_need_confirmation(&self) {
+        self.vault.mount("company");
+        self.vault.mount("mesh");
+        let company =
+            json!({ "common_name": "Company", "key_type": "ec", "ttl": "87600h", "not_before_duration": "2h" });
+        self.post("company/root/generate/internal", &company);
+        self.add_intermediate(0);
+        self.move_to("mesh");
+        for number in 1..KEY_TYPES.len() {
+            self.check_cross_signing(|| {
+                self.add_intermediate(number);
+                // This is refused if the provider watcher has started the same rotation first.
+                self.cluster.carrack(&["ca", "rotate"]);
+            });
+            let chain = fs::read_to_string(self.path("leaf/chain.pem")).expect("the chain was written");
+            assert!(chain.matches("BEGIN CERTIFICATE").count() > 2, "the intermediate is not served: {chain}");
+        }
+        for arguments in
+            [&["ca", "rotate", "--plan"][..], &["ca", "rotate", "--yes"], &["ca", "config", "PrivateKeyType=ec"]]
+        {
+            let errors = self.cluster.carrack(arguments).errors;
+            assert!(errors.contains("--allow-self-signed"), "{arguments:?}: {errors}");
+        }
+        let plan = self.run(&["ca", "rotate", "--plan", "--allow-self-signed"]);
+        assert!(plan.contains("generated at") && plan.contains("company's CA"), "{plan}");
+        self.check_cross_signing(|| drop(self.run(&["ca", "rotate", "--allow-self-signed"])));
+        self.run(&["ca", "rotate", "--plan"]);
+    }
+
+    fn a_root_with_the_same_name_is_refused(&self) {
+        self.vault.mount("named");
+        self.add_default_root("Same", "10m");
+        let first = self.move_to("named");
+        self.add_default_root("Same", "5m");
+        for arguments in [&["ca", "rotate", "--plan"][..], &["ca", "rotate"]] {
+            let errors = self.cluster.carrack(arguments).errors;
+            assert!(errors.contains("different common name"), "{errors}");
+        }
+        self.wait_for_problem("different common name");
+        assert_eq!(self.wait_for_rotation(), first);
+        self.add_default_root("Other", "2m");
+        wait::until_within("the watcher to follow the new root", PATIENCE, || {
+            wait::holds(self.wait_for_rotation() != first, || "the first root is active".into())
+        });
+    }
+
+    fn a_token_near_its_max_ttl_is_reported(&self) {
+        // The auth method's max TTL is visible only in a renewal, which is due after half of the token's TTL.
+        self.post("sys/auth/token/tune", &json!({ "default_lease_ttl": "50s", "max_lease_ttl": "60s" }));
+        self.vault.allow("named", "path \"named/*\" { capabilities = [\"list\", \"read\", \"update\"] }");
+        let created = self.post("auth/token/create", &json!({ "policies": ["named"], "ttl": "50s" }));
+        let token = self.write("token", created["auth"]["client_token"].as_str().expect("a token"));
+        self.run(&["ca", "config", &format!("Token=@{token}")]);
+        self.wait_for_problem("reaches its max TTL");
+    }
+
+    /// Rotates, verifies a new leaf against the old root alone, and revokes the old root. Returns the new root's ID.
+    fn check_cross_signing(&self, rotate: impl FnOnce()) -> String {
+        let old = self.active_root();
+        let old_id = old["ID"].as_str().expect("an ID");
+        let anchor = self.write("old.pem", old["RootCert"].as_str().expect("a certificate"));
+        rotate();
+        let active = self.wait_for_rotation();
+        assert_ne!(active, old_id);
+        wait::until("a leaf", || {
+            self.cluster.carrack(&["leaf", "get", "web", "--out", &self.path("leaf")]).output_or_reason()
+        });
+        expect_openssl(&[
+            "verify",
+            "-CAfile",
+            &anchor,
+            "-untrusted",
+            &self.path("leaf/chain.pem"),
+            &self.path("leaf/web.pem"),
+        ]);
+        wait::until("the old root to leave the bundle", || {
+            // This is refused if the root was pruned first.
+            let errors =
+                self.cluster.carrack(&["ca", "revoke", "--root", old_id, "--force", "--reason", "test"]).errors;
+            wait::holds(self.roots().iter().all(|root| root["ID"] != old_id), || errors)
+        });
+        active
+    }
+
+    /// Each intermediate is backdated less than the one before, so that it is newer even within the same second.
+    fn add_intermediate(&self, number: usize) {
+        let name = format!("Mesh {number}");
+        let key = json!({ "common_name": name, "key_type": KEY_TYPES[number] });
+        let csr = self.post("mesh/intermediate/generate/internal", &key)["data"]["csr"].clone();
+        let backdating = format!("{}m", 60 - number);
+        let request = json!({ "csr": csr, "common_name": name, "ttl": "43800h", "not_before_duration": backdating });
+        let signed = self.post("company/root/sign-intermediate", &request);
+        let imported =
+            self.post("mesh/intermediate/set-signed", &json!({ "certificate": signed["data"]["certificate"] }));
+        self.post("mesh/config/issuers", &json!({ "default": imported["data"]["imported_issuers"][0] }));
+    }
+
+    fn add_default_root(&self, name: &str, backdating: &str) {
+        let root = json!({ "common_name": name, "key_type": "ec", "ttl": "87600h", "not_before_duration": backdating });
+        let generated = self.post("named/root/generate/internal", &root);
+        self.post("named/config/issuers", &json!({ "default": generated["data"]["issuer_id"] }));
+    }
+
+    fn move_to(&self, mount: &str) -> String {
+        let (address, token) =
+            (format!("Address={}", self.vault.address), format!("Token=@{}", self.write("token", "root")));
+        self.run(&["ca", "config", "Provider=vault", &address, &format!("RootPKIPath={mount}"), &token]);
+        self.wait_for_rotation()
+    }
+
+    /// Returns the ID of the active root once no rotation is running.
+    fn wait_for_rotation(&self) -> String {
+        wait::until_within("the rotation to finish", PATIENCE, || {
+            let status = self.read("/v1/carrack/ca");
+            wait::holds(status["Rotation"].is_null(), || status["Rotation"].to_string())
+        });
+        self.active_root()["ID"].as_str().expect("an ID").to_owned()
+    }
+
+    fn wait_for_problem(&self, text: &str) {
+        wait::until_within(&format!("status and the log to report `{text}`"), PATIENCE, || {
+            let status = self.cluster.carrack(&["status"]).output;
+            wait::holds(status.contains(text) && self.cluster.any().log().contains(text), || status)
+        });
+    }
+
+    fn active_root(&self) -> Value {
+        self.roots().into_iter().find(|root| root["Active"] == true).expect("a root is active")
+    }
+
+    fn roots(&self) -> Vec<Value> {
+        self.read("/v1/connect/ca/roots")["Roots"].as_array().cloned().expect("a list of roots")
+    }
+
+    fn read(&self, path: &str) -> Value {
+        wait::until(path, || self.cluster.any().client().with_token(&self.cluster.token).read(path))
+    }
+
+    fn run(&self, arguments: &[&str]) -> String {
+        self.cluster.carrack(arguments).expect_output()
+    }
+
+    fn post(&self, path: &str, body: &Value) -> Value {
+        self.vault.ask("POST", path, Some(body)).expect("Vault accepts the request")
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).display().to_string()
+    }
+
+    fn write(&self, name: &str, text: &str) -> String {
+        fs::write(self.path(name), text).expect("a file can be written");
+        self.path(name)
+    }
+}
