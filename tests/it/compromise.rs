@@ -132,18 +132,18 @@ fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
 
 /// What its own operator has to do first is said, and nothing is rotated before.
 #[test]
-fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
+fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(2, "dc2", &primary);
     let client = secondary.any().client().with_token(&secondary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
     let revoke = |flags: &[&str]| {
-        let arguments = [&["ca", "revoke", "--server", "dc2/2"][..], flags].concat();
+        let arguments = [&["ca", "revoke", "--server", "dc2/b"][..], flags].concat();
         primary.any().command(&primary.token, &arguments).run()
     };
-    // No name is looked up among the primary's servers: its `a` has the id of the secondary's.
-    let by_name = serde_json::json!({ "Datacenter": "dc2", "NodeName": "a" });
+    // A name is looked up only in the given datacenter: only the secondary has a `b`.
+    let by_name = serde_json::json!({ "Datacenter": "dc1", "NodeName": "b" });
     let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
     assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
     let first = revoke(&[]).expect_output();
@@ -163,7 +163,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_id() {
 
     remove_second(&secondary);
     wait_until_led_away(&primary);
-    let last = revoke(&["--format", "json"]).expect_json();
+    let last = primary.carrack(&["ca", "revoke", "--server", "dc2/2", "--format", "json"]).expect_json();
     assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");
     for cluster in [&primary, &secondary] {
         wait_for_bundle_without(&cluster.any().client().with_token(&cluster.token), &[former]);

@@ -77,7 +77,9 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
 fn a_halt_and_a_revocation_name_the_datacenter_that_has_not_confirmed() {
     let (wan, primary, secondary) = two_datacenters(2, 1);
     let token = &primary.token;
-    let revoke_leaf = |serial| ["leaf", "revoke", serial, "--until", "2099-01-01T00:00:00Z", "--format", "json"];
+    let status = wait::until("a status", || primary.any().status(token));
+    let until = status["Members"][0]["CertificateExpiry"].as_str().expect("a time in the near future");
+    let revoke_leaf = |serial| ["leaf", "revoke", serial, "--until", until, "--format", "json"];
     // Only one server of the primary receives the confirmation.
     for server in &primary.servers {
         for command in

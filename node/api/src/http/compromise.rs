@@ -56,7 +56,7 @@ pub(super) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     };
     let node = node.map(NodeId).or(named).ok_or_else(|| match &name {
         Some(name) => HttpError::NotFound(format!(
-            "no server `{}` is known in {}: `carrack members list` there shows the names and ids",
+            "no server `{}` is known in {}: `carrack members list` there shows the names; for a removed server, give its id",
             Given::new(name),
             other.map_or_else(|| "this datacenter".into(), |other| format!("datacenter {}", Given::new(other)))
         )),

@@ -352,7 +352,9 @@ fn overdue(state: &State, now: Timestamp) -> Vec<String> {
             CertificateKind::Issuer => "it is renewed at half life by the leader, whose log says why it was not",
             CertificateKind::Server => "that server renews it at half life, and its log says why it did not",
             CertificateKind::Root => "`carrack ca rotate` in the primary replaces it",
-            CertificateKind::ServerRoot => "nothing renews it",
+            CertificateKind::ServerRoot => {
+                "check the servers' clocks, then replace it with `carrack ca rotate --server-ca`"
+            }
         };
         Some(format!("the certificate {id} ({kind}){of_server} is valid until {not_after}: {over}; {next}"))
     });

@@ -53,7 +53,7 @@ impl Calls {
         let share = self.shares.of(&peer.datacenter);
         let _place = share.call()?;
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;
-        log::debug!(datacenter = %peer.datacenter, server = %peer.node, request = ?forwarded, "a request is passed on");
+        log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "a request is passed on");
         let answer = http::forwarded::answer_forwarded(&self.edge, &self.router, forwarded);
         // As on the HTTP ports: what is under way has a moment, and a query that waits for a change is cut off.
         let cut_off = async {

@@ -34,7 +34,7 @@ pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> Strin
         ),
         Waits::Here(lacks) => lacks_here(lacks),
         Waits::Datacenter { name, heard_at: Some(at), lacks, .. } => {
-            format!("datacenter {name} {lacks} (last heard {} s ago)", now.since(*at).as_secs())
+            format!("datacenter {name} {lacks} (last heard {} ago)", carrack_authority::time::readable(now.since(*at)))
         }
         Waits::Datacenter { name, heard_at: None, lacks, .. } => {
             format!(
