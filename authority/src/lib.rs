@@ -6,6 +6,7 @@ pub mod ca_config;
 pub mod clock;
 pub mod command;
 pub mod compromise;
+pub mod error_text;
 pub mod federation;
 pub mod given;
 pub mod id;

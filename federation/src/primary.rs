@@ -201,7 +201,10 @@ pub async fn sign_issuer(
     };
     match log.propose(Command::RecordRemoteIssuer(Box::new(issuer)), RECORDED_WITHIN).await?.accepted() {
         Ok(Outcome::Done) => Ok(signed.der),
-        Ok(other) => Err(PrimaryError::Unavailable(format!("unexpected result of recording an issuer: {}", carrack_authority::error_text::variant_words(&other)))),
+        Ok(other) => Err(PrimaryError::Unavailable(format!(
+            "unexpected result of recording an issuer: {}",
+            carrack_authority::error_text::variant_words(&other)
+        ))),
         // Another server has signed for the same key meanwhile.
         Err(Rejection::AlreadyExists { what }) => {
             let state = confirmed(log).await?;

@@ -20,7 +20,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Another server leads.
-    #[error("this server does not lead; server {leader:?} does")]
+    #[error("this server does not lead; {}", .leader.map_or_else(|| "no leader is known".into(), |leader| format!("server {leader} does")))]
     NotLeader {
         /// Who leads, if that is known.
         leader: Option<NodeId>,

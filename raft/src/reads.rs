@@ -121,6 +121,6 @@ impl ReadTask {
         }
         let (node, address) = leadership.leader_and_address()?;
         let index = self.links.read_index(node, &address).await;
-        index.inspect_err(|status| tracing::debug!(%status, leader = node, "no index to read at")).ok()
+        index.inspect_err(|status| tracing::debug!(status = %crate::error_chain::describe(status), leader = node, "no index to read at")).ok()
     }
 }

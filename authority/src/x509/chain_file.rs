@@ -35,7 +35,9 @@ pub enum ChainFileError {
     #[error("it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER")]
     NoCertificate,
     /// A PEM block contains something else, such as a private key.
-    #[error("the PEM block on line {line} is a `{label}`, not a certificate; supply only certificates, and never a private key")]
+    #[error(
+        "the PEM block on line {line} is a `{label}`, not a certificate; supply only certificates, and never a private key"
+    )]
     OtherBlock {
         /// The line of the block's BEGIN marker, from 1.
         line: usize,

@@ -50,7 +50,7 @@ impl OpenFiles {
             && current.is_some()
             && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         {
-            warn!(?current, ?maximum, %error, "the system refused more open files than it gave this process at first");
+            warn!(current, maximum, %error, "the system refused more open files than it gave this process at first");
         }
         if let Self(Some(most)) = Self::of_process()
             && most < ENOUGH

@@ -208,7 +208,12 @@ pub fn print_secondary(secondary: &Secondary, output: &mut Output<'_>) -> Result
             },
             or_dash(stream.lag.map(|lag| lag.to_string())),
             or_dash(
-                stream.silent_seconds.map(|seconds| format!("{} ago", carrack_authority::time::readable(std::time::Duration::from_secs(seconds)))).or_else(|| stream.heard_at.clone()),
+                stream
+                    .silent_seconds
+                    .map(|seconds| {
+                        format!("{} ago", carrack_authority::time::readable(std::time::Duration::from_secs(seconds)))
+                    })
+                    .or_else(|| stream.heard_at.clone()),
             ),
             or_dash(stream.trouble.clone()),
         ]

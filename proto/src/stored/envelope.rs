@@ -131,7 +131,7 @@ pub enum DecodeError {
         newest: u16,
     },
     /// An envelope of something else.
-    #[error("an envelope of kind {found}, where {expected:?} was expected")]
+    #[error("an envelope of kind {found}, where {} was expected", carrack_authority::error_text::variant_words(.expected))]
     WrongKind {
         /// The kind's number in the header.
         found: u8,

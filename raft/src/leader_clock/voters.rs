@@ -70,7 +70,7 @@ impl Voters {
             Some(async move {
                 let sent = Instant::now();
                 let clock = links.read_clock(node, &address).await;
-                let clock = clock.inspect_err(|status| tracing::debug!(node, %status, "a clock does not answer"));
+                let clock = clock.inspect_err(|status| tracing::debug!(node, status = %crate::error_chain::describe(status), "a clock does not answer"));
                 // It was read somewhere in the round trip: half of it ago is the best guess.
                 let read_at = sent + sent.elapsed() / 2;
                 Some((node, Timestamp(clock.ok()?), read_at))

@@ -125,7 +125,10 @@ impl RpcService {
     async fn next_of_snapshot(&self, messages: &mut Streaming<Message>) -> Result<Option<Message>, Status> {
         let silence_max = self.core.snapshot_silence;
         timeout(silence_max, messages.message()).await.unwrap_or_else(|_| {
-            Err(Status::deadline_exceeded(format!("nothing of the snapshot has arrived for {silence_max:?}")))
+            Err(Status::deadline_exceeded(format!(
+                "nothing of the snapshot has arrived for {}",
+                carrack_authority::time::readable(silence_max)
+            )))
         })
     }
 

@@ -275,10 +275,12 @@ async fn forward(links: &Arc<Links>, node: u64, address: &str, longest: Duration
             Err(error) => tracing::error!(%error, leader = node, "the leader's answer cannot be read"),
         },
         Ok(Err(status)) if was_turned_away(&status) => {
-            tracing::debug!(%status, leader = node, "the leader turned commands away");
+            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "the leader turned commands away");
             flight.turned_away();
         }
-        Ok(Err(status)) => tracing::debug!(%status, leader = node, "the leader was lost with commands"),
+        Ok(Err(status)) => {
+            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "the leader was lost with commands")
+        }
         Err(_) => tracing::debug!(leader = node, "the leader did not answer commands in time"),
     }
 }

@@ -74,7 +74,7 @@ pub(super) async fn go_on_alone(
         return Err(found);
     }
     tracing::warn!(
-        others = ?others,
+        others = others.iter().map(|(node, address)| format!("{node} at {address}")).collect::<Vec<_>>().join(", "),
         "this server goes on without the others: what they had decided without it is lost, and none of them may be started again"
     );
     let last = log.get_log_state().await?.last_log_id;

@@ -73,7 +73,7 @@ pub enum SnapshotError {
     #[error("bytes follow after the snapshot's end")]
     Trailing,
     /// Number or checksum differ from what the last envelope says.
-    #[error("the snapshot ends with {expected:?}, read were {found:?}")]
+    #[error("the snapshot ends with {} records and the checksum {}, read were {} and {}", .expected.records, .expected.checksum, .found.records, .found.checksum)]
     OtherEnd {
         /// What the end says.
         expected: SnapshotEnd,
@@ -97,7 +97,8 @@ pub enum SnapshotError {
     OtherMeta,
     /// The log begins after the snapshot.
     #[error(
-        "the log begins after entry {purged}, the newest snapshot ends at entry {snapshot:?}: a snapshot is missing"
+        "the log begins after entry {purged}, {}: a snapshot is missing",
+        .snapshot.map_or_else(|| "and there is no snapshot".into(), |index| format!("the newest snapshot ends at entry {index}"))
     )]
     Missing {
         /// The last entry deleted from the log.

@@ -104,7 +104,7 @@ async fn tell(starts: &Starts, links: &Arc<Links>, node: NodeId, address: &str) 
             {
                 tracing::warn!(%error, "what a server knows of this start is not written down");
             }
-            tracing::debug!(%node, %status, "a server was not told of this start");
+            tracing::debug!(%node, status = %crate::error_chain::describe(&status), "a server was not told of this start");
             // A release of the first feature level does not know the question.
             return status.code() == tonic::Code::Unimplemented;
         }

@@ -60,7 +60,10 @@ impl Cluster {
         })?;
         match proposed.outcome.accepted() {
             Ok(Outcome::Admitted { node }) => Ok(node),
-            Ok(other) => Err(Status::internal(format!("unexpected result of a join: {}", carrack_authority::error_text::variant_words(&other)))),
+            Ok(other) => Err(Status::internal(format!(
+                "unexpected result of a join: {}",
+                carrack_authority::error_text::variant_words(&other)
+            ))),
             Err(rejection) => Err(rejected(&rejection)),
         }
     }

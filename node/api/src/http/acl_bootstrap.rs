@@ -43,7 +43,7 @@ pub(super) async fn bootstrap(call: Call) -> Result<Response, HttpError> {
             "what allowed the first management token is still in the data directory: delete it"
         );
     }
-    log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = ?call.peer, "a first management token was made");
+    log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = call.peer.map(log::display), "a first management token was made");
     acl_tokens::answer_new(&call, token, &secret, proposed.index).await
 }
 

@@ -189,7 +189,7 @@ pub(super) async fn put(call: Call) -> Result<Response, HttpError> {
         modified: Revision::default(),
     };
     let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle) }).await?;
-    log::info!(%trust_domain, accessor = ?view.caller.accessor(), "the bundle of another trust domain is set");
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "the bundle of another trust domain is set");
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let entry = applied
         .state
@@ -207,7 +207,7 @@ pub(super) async fn delete(call: Call) -> Result<Response, HttpError> {
         return Err(HttpError::NotFound("there is no bundle of this trust domain".into()));
     }
     call.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
-    log::info!(%trust_domain, accessor = ?view.caller.accessor(), "another trust domain is trusted no more");
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "another trust domain is trusted no more");
     call.yes()
 }
 

@@ -181,7 +181,7 @@ pub(super) async fn delete(call: Call) -> Result<Response, HttpError> {
         role.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
         let expected = role.modified;
         call.propose(Command::PutRole { expected, role: Box::new(role) }).await?;
-        log::warn!(namespace = %Given::new(name.as_str()), accessor = ?view.caller.accessor(), "a namespace is deleted, with all that was in it");
+        log::warn!(namespace = %Given::new(name.as_str()), accessor = view.caller.accessor().map(log::display), "a namespace is deleted, with all that was in it");
     }
     call.yes()
 }

@@ -210,7 +210,10 @@ pub(super) async fn import(call: Call) -> Result<Response, HttpError> {
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     };
-    log::warn!(accessor = view.caller.accessor().map(log::display), "an operator brings the certificate of a requested root");
+    log::warn!(
+        accessor = view.caller.accessor().map(log::display),
+        "an operator brings the certificate of a requested root"
+    );
     let proposed = call.propose(Command::StartRotation(Box::new(request))).await?;
     // The root has the key now. If this fails, the next request takes its place.
     if let Err(error) = call.propose(Command::DeleteRequestedRoot { key: requested.key }).await {

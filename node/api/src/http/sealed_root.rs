@@ -42,7 +42,7 @@ pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
                     directories are all that can bring it back";
         return Err(HttpError::Conflict(text.into()));
     };
-    log::warn!(root = %made.id, accessor = ?view.caller.accessor(), "the sealed key of the root is read");
+    log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "the sealed key of the root is read");
     let answer = SealedRoot {
         id: made.id.to_string(),
         root_cert: as_supplied(made),

@@ -90,7 +90,7 @@ pub(super) async fn halt(call: Call) -> Result<Response, HttpError> {
     fields.finish()?;
     let halted = halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: true or false".into()))?;
     let view = call.committed_view().await?;
-    log::warn!(halted, accessor = ?view.caller.accessor(), "the switch for issuing is set");
+    log::warn!(halted, accessor = view.caller.accessor().map(log::display), "the switch for issuing is set");
     call.propose(Command::SetHalt { halted }).await?;
     call.yes()
 }

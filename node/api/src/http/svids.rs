@@ -115,7 +115,7 @@ pub(super) async fn revoke(call: Call) -> Result<Response, HttpError> {
         return Err(HttpError::NotFound(format!("there is no key {} of JWT-SVIDs", jwk::key_id(&key))));
     }
     call.propose(Command::DeleteJwtKey { key }).await?;
-    log::warn!(%key, accessor = ?view.caller.accessor(), "a key of JWT-SVIDs is revoked");
+    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a key of JWT-SVIDs is revoked");
     call.yes()
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn delete(call: Call) -> Result<Response, HttpError> {
         HttpError::NotFound(text.into())
     })?;
     let (kind, name) = (found.joiner, &found.name);
-    log::info!(kind = kind.token(), %name, accessor = ?view.caller.accessor(), "an unused token is deleted");
+    log::info!(kind = kind.token(), %name, accessor = view.caller.accessor().map(log::display), "an unused token is deleted");
     call.propose(Command::DeleteUnusedToken { secret: found.secret }).await?;
     call.yes()
 }

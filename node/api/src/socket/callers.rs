@@ -121,7 +121,7 @@ impl Callers {
             return known;
         }
         if let Some((since, why)) = refused.as_ref().filter(|(since, _)| since.elapsed() < NOBODY_FOR) {
-            log::debug!(%caller, ago = ?since.elapsed(), "a program that is nobody asks again");
+            log::debug!(%caller, ago = %carrack_authority::time::readable(since.elapsed()), "a program that is nobody asks again");
             return Err(NoIdentity::Denied(why.clone()));
         }
         let secret = self.log_in(caller).await.inspect_err(|none| {

@@ -78,7 +78,7 @@ impl OwnCertificateTask {
                     sleep(RENEWED_REST).await;
                 }
                 Err(error) => {
-                    log::warn!(error = %chain_of(&*error), "the agent's own certificate could not be renewed; it is tried again");
+                    log::warn!(error = %carrack_raft::error_chain::describe(&*error), "the agent's own certificate could not be renewed; it is tried again");
                     sleep(pause).await;
                     pause = (pause * 2).min(PAUSE_MAX);
                 }

@@ -52,7 +52,17 @@ impl Task for MembersTask {
                 None => Ok(Step::Idle(LOOK_AT_LAG)),
                 Some(action) => {
                     if !matches!(action, MemberAction::Hold { .. }) {
-                        log::info!(?action, "changing the membership");
+                        let node = match &action {
+                            MemberAction::FinishJoint => None,
+                            MemberAction::AddLearner { node, .. }
+                            | MemberAction::Promote { node }
+                            | MemberAction::SetAddress { node, .. }
+                            | MemberAction::TransferLeadership { to: node }
+                            | MemberAction::RemoveFromRaft { node }
+                            | MemberAction::Hold { node, .. }
+                            | MemberAction::RemoveServer { node, .. } => Some(node.0),
+                        };
+                        log::info!(action = %carrack_authority::error_text::variant_words(&action), node, "changing the membership");
                     }
                     self.act(action, &observed.state, &status).await?;
                     Ok(Step::Acted)

@@ -17,9 +17,9 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use carrack_authority::{
-    error_text::variant_words,
     Command, Outcome, Rejection, State,
     acl::Token,
+    error_text::variant_words,
     federation::Table,
     id::{Digest, KeyId, NodeId, Revision, Serial},
     issuance::{Grant, Holder, Issuance, Keeper, Review, SLOT_BYTES_MAX},

@@ -11,7 +11,7 @@ use std::{
 
 use carrack_authority::{Command, Outcome, WatchKey};
 use carrack_host::log;
-use carrack_raft::{AppliedState, Leadership, Replica, error_chain::chain_of};
+use carrack_raft::{AppliedState, Leadership, Replica, error_chain::describe};
 use futures::future::{BoxFuture, FutureExt, select_all};
 use tokio::{sync::watch, time::Instant};
 
@@ -57,7 +57,7 @@ impl ItemFailures {
 
     /// Records the error of `result`, or returns its value.
     pub(crate) fn check<T>(&mut self, item: impl Display, result: Result<T, StepError>) -> Option<T> {
-        result.map_err(|error| self.add(item, chain_of(&*error))).ok()
+        result.map_err(|error| self.add(item, describe(&*error))).ok()
     }
 
     /// Names the failed items, grouped by error.
@@ -175,7 +175,7 @@ async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
                 }
             }
             Err(error) => {
-                let text = chain_of(&*error);
+                let text = describe(&*error);
                 if troubles.of(task.name()).as_ref() != Some(&text) {
                     log::warn!(task = task.name(), error = %text, "a task failed and is tried again");
                 }

@@ -87,7 +87,10 @@ impl Agents {
                 self.context.replica.wait_index(index, deadline).await;
                 Ok(())
             }
-            Ok(other) => Err(Status::internal(format!("the log answered {other:?} to an agent"))),
+            Ok(other) => Err(Status::internal(format!(
+                "unexpected result of admitting an agent: {}",
+                carrack_authority::error_text::variant_words(&other)
+            ))),
             Err(rejection) => Err(rejected(&rejection)),
         }
     }
@@ -207,7 +210,7 @@ impl Agents {
         log::info!(%node, "an agent joins");
         if let Some(former) = connected {
             log::error!(
-                %node, from = ?from, %former,
+                %node, from = from.map(log::display), %former,
                 "an agent has joined under the name of one that runs: that one serves nothing more; each host needs a name of its own"
             );
         }

@@ -87,7 +87,7 @@ impl Follower {
                     message = asked.next() => match message {
                         None => return,
                         Some(Err(status)) => {
-                            log::debug!(agent = %self.agent.node, %status, "an agent's stream broke");
+                            log::debug!(agent = %self.agent.node, status = %carrack_raft::error_chain::describe(&status), "an agent's stream broke");
                             return;
                         }
                         Some(Ok(FollowRequest { ask: None })) => {}

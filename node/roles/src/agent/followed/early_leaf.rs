@@ -37,9 +37,9 @@ impl EarlyLeaf {
 /// What is wrong with a host's clock that is so far behind.
 pub(super) fn behind(span: Duration) -> String {
     format!(
-        "this host's clock is about {} s behind that of the servers: a new leaf is not valid here yet; set the clock (`timedatectl` shows \
+        "this host's clock is about {} behind that of the servers: a new leaf is not valid here yet; set the clock (`timedatectl` shows \
          whether it is synchronised)",
-        span.as_secs()
+        carrack_authority::time::readable(span)
     )
 }
 
@@ -53,7 +53,7 @@ mod tests {
         assert!(early.has_begun(now, now) && early.slow_clock(now).is_none());
         assert!(!early.has_begun(now.plus(BELIEVED_FOR * 300), now));
         let said = early.slow_clock(now).unwrap();
-        assert!(said.contains("about 18060 s behind"), "{said}");
+        assert!(said.contains("about 5h1m behind"), "{said}");
         tokio::time::advance(BELIEVED_FOR).await;
         assert_eq!(early.slow_clock(now), None, "the servers' clocks may have been ahead, and be right now");
     }

@@ -38,7 +38,10 @@ mod tests {
         servers.hear(time);
         assert_eq!(servers.slow_clock(time.minus(BACKDATING)), None, "a new leaf is valid there");
         let said = servers.slow_clock(time.minus(BACKDATING + late)).unwrap();
-        assert!(said.contains(&format!("about {} s behind", (BACKDATING + late).as_secs())), "{said}");
+        assert!(
+            said.contains(&format!("about {} behind", carrack_authority::time::readable(BACKDATING + late))),
+            "{said}"
+        );
         tokio::time::advance(late).await;
         assert!(servers.slow_clock(time.minus(BACKDATING)).is_some(), "it stands still");
         assert_eq!(servers.slow_clock(time.plus(late)), None, "it was set");
