@@ -82,6 +82,7 @@ fn write_tokens() -> Result {
         node: name.clone(),
     };
     let federation = FederationTokenText {
+        wan_addresses: vec!["203.0.113.7:8302".into()],
         secret: [7; 32].into(),
         pin,
         addresses: addresses(),
