@@ -150,3 +150,25 @@ fn root_cert_takes_pkcs7_checks_names_and_can_be_written_again() {
     company.wait_until_trusted(&cluster);
     cluster.carrack(&["ca", "config", &key, &chain]).expect_output();
 }
+
+#[test]
+fn a_revoked_key_is_refused_in_a_new_certificate_and_in_the_plan() {
+    let (cluster, company) = (Cluster::form(1), Company::new());
+    company.generate_request("mesh");
+    let config =
+        [format!("PrivateKey=@{}", company.path("mesh.key")), format!("RootCert=@{}", company.path("chain.p7b"))];
+    let supply = ["ca", "config", &config[0], &config[1]];
+    company.sign("", "");
+    cluster.carrack(&supply).expect_output();
+    company.wait_until_trusted(&cluster);
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots are public");
+    let root = roots["ActiveRootID"].as_str().expect("an active root");
+    wait::until("a rotation", || cluster.carrack(&["ca", "rotate"]).output_or_reason());
+    wait::until("the revocation", || cluster.carrack(&["ca", "revoke", "--root", root, "--force"]).output_or_reason());
+
+    // Another subject key identifier gives the root another ID.
+    company.sign("", "subjectKeyIdentifier=0102030405060708090a0b0c0d0e0f1011121314");
+    for flags in [&["--plan"][..], &[]] {
+        assert_refused(&cluster, &[&supply, flags].concat(), "can never be used again");
+    }
+}

@@ -37,7 +37,7 @@ impl State {
     }
 
     /// Refuses a new root of the mesh CA whose key is banned.
-    pub(super) fn check_not_banned(&self, root: &NewRoot) -> Result<(), Rejection> {
+    pub fn check_not_banned(&self, root: &NewRoot) -> Result<(), Rejection> {
         check::room("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
         if self.is_root_key_banned(&key_of(root)) && !planted::is(Bug::BannedRootAccepted) {
             let reason = "its key belongs to a root that was revoked, tainted or compromised, and can never be used again; use a new key";

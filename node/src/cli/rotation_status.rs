@@ -120,6 +120,8 @@ pub(crate) struct Rotation {
     #[serde(default)]
     pub(super) rolls_back: bool,
     #[serde(default)]
+    irreversible: bool,
+    #[serde(default)]
     pub(super) cut_off_if_forced: Vec<String>,
     #[serde(default)]
     pub(super) paused: bool,
@@ -428,6 +430,9 @@ fn ways(rotation: &Rotation) -> Vec<String> {
     if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
         ways.push("  to continue without them: `carrack ca rotate --force-activate`; otherwise it continues when they are back".to_owned());
         ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    then {}", visible(who))));
+    }
+    if rotation.irreversible {
+        return ways;
     }
     ways.push(match (rotation.rolls_back, is_activated) {
         (true, false) => format!("  to cancel the rollback: `carrack ca rollback {id}`; {former} stays active"),

@@ -281,7 +281,7 @@ fn import(
         RootRequest { ttl: wanted.config.root_ttl, ..RootRequest::new(state, cluster, call.now(), "supplied") };
     match call.edge.context.builtin.import_root(&supplied, &request) {
         Ok(made) => {
-            expect_readers(state, &made)?;
+            check_supplied_root(state, &made)?;
             Ok(Imported::New(Box::new(made)))
         }
         Err(ProviderError::Supplied(refused)) => match in_bundle(&refused, root_cert, state) {
@@ -297,8 +297,9 @@ fn import(
     }
 }
 
-/// Refuses a root that older servers, datacenters or agents could not read.
-pub(super) fn expect_readers(state: &State, root: &NewRoot) -> Result<(), HttpError> {
+/// Refuses a root whose key is banned, or that older servers, datacenters or agents could not read. Plans run this check too.
+pub(super) fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), HttpError> {
+    state.check_not_banned(root)?;
     let facts = CertificateFacts::read(root.certificate.as_bytes());
     let facts = facts.map_err(|error| HttpError::Internal(format!("the root cannot be read again: {error}")))?;
     Ok(state.require_readers_of_root(&facts)?)

@@ -118,6 +118,8 @@ struct RotationEntry {
     waits: Vec<String>,
     /// Whether it makes the former root active again.
     rolls_back: bool,
+    /// Whether it is the response to a compromise, which cannot be rolled back.
+    irreversible: bool,
     /// Who can verify nobody for a while, if it goes on without those that it waits for.
     cut_off_if_forced: Vec<String>,
     /// The end of the partner wait, while the rotation is in it.
@@ -301,6 +303,7 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
         ended_at: None,
         waits: Vec::new(),
         rolls_back: rotation.cause == RotationCause::RollBack,
+        irreversible: rotation.cause == RotationCause::Compromise,
         cut_off_if_forced: Vec::new(),
         partner_wait_until: None,
     }

@@ -205,8 +205,8 @@ pub(super) async fn revoke(call: Call) -> Result<Response, HttpError> {
         }
         (None, None) => {
             return Err(HttpError::BadRequest(
-                "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: ask the datacenter that \
-                 issued it (`carrack leaf revoke` does), or say when it ends"
+                "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: if another datacenter issued \
+                 it and is unreachable, give the leaf's expiry time (`carrack leaf revoke --until`)"
                     .into(),
             ));
         }

@@ -17,7 +17,7 @@ use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 
 use super::{
-    ca_configuration::{Chosen, expect_readers, read_settings},
+    ca_configuration::{Chosen, check_supplied_root, read_settings},
     call::{Call, View},
     error::HttpError,
     fields::Fields,
@@ -195,7 +195,7 @@ pub(super) async fn import(call: Call) -> Result<Response, HttpError> {
     let wanted = next_root(&call, &view, "requested")?;
     let made = provider.certify_root(requested, &certificates, wanted, without_bridge).await;
     let made = made.map_err(|error| HttpError::BadRequest(format!("{}; the request still waits", in_words(&error))))?;
-    expect_readers(state, &made)?;
+    check_supplied_root(state, &made)?;
     let wanted = WantedRoot::Supplied(Box::new(made));
     let is_bridged = may_bridge && is_requested(state, active, &wanted, providers, without_bridge, FLAG)?;
     if is_plan {

@@ -72,12 +72,9 @@ pub fn set_level(level: &str) -> Result<(), LogsError> {
 fn filter(text: &str) -> Result<EnvFilter, LogsError> {
     let filter = EnvFilter::builder().parse(text);
     let filter = filter.map_err(|source| LogsError::BadFilter { filter: text.into(), source })?;
-    // It calls each mechanism of an HSM that it does not know an error.
-    let quiet = format!("{PKCS11}=off").parse();
-    Ok(match quiet {
-        Ok(quiet) if !text.contains(PKCS11) => filter.add_directive(quiet),
-        _ => filter,
-    })
+    // The first logs each unknown HSM mechanism as an error. The second repeats, in Debug format, TLS errors that carrack reports itself.
+    let quiet = [PKCS11, "rustls_platform_verifier"].into_iter().filter(|target| !text.contains(target));
+    Ok(quiet.filter_map(|target| format!("{target}=off").parse().ok()).fold(filter, EnvFilter::add_directive))
 }
 
 /// The library through which HSMs are reached.

@@ -108,7 +108,7 @@ impl Wanted {
         let outside = read_settings(&provider, &mut keys)?;
         let keys = Self::read_keys(keys)?;
         if outside.is_some() && keys.supplied.is_some() {
-            let text = "PrivateKey and RootCert are a root that the servers hold (Provider `consul`); leave them out";
+            let text = "PrivateKey and RootCert are a root that the servers hold (Provider `consul`); leave them out, or set Provider to `consul`";
             return Err(HttpError::BadRequest(text.into()));
         }
         // Consul's clients have the flag in either place.
