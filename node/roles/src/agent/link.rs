@@ -204,7 +204,7 @@ impl Link {
 
     /// Follows a server, and another one when that is over, until the future is dropped.
     pub async fn run(&self) {
-        let mut pause = PAUSE_MIN;
+        let (mut pause, mut logged_refusal) = (PAUSE_MIN, String::new());
         loop {
             let (mut troubles, mut behind) = (Vec::new(), Vec::new());
             let (mut is_any_there, mut has_any_expired) = (false, false);
@@ -235,8 +235,11 @@ impl Link {
                 if ended.code() == Code::PermissionDenied || ended.code() == Code::Unauthenticated {
                     // It is no agent any more: what it knew was told to one.
                     self.followed.doubt();
-                    if let Some(suppressed) = self.log_limiter.admit("serves_nothing") {
+                    // A new reason is always logged, because it may name the cause.
+                    let admitted = self.log_limiter.admit("serves_nothing");
+                    if let Some(suppressed) = admitted.or((reason != logged_refusal).then_some(0)) {
                         log::error!(%server, %reason, suppressed, "this agent serves nothing");
+                        logged_refusal.clone_from(&reason);
                     }
                 }
                 troubles.push(match is_expired {
