@@ -195,7 +195,9 @@ fn no_call_of_the_grpc_port_is_answered_to_who_shows_nothing() {
         for path in calls {
             let status = status_of(channel.clone(), &path).await;
             let is_refused = [Code::PermissionDenied, Code::Unauthenticated].contains(&status.code());
-            assert!(is_refused, "{path}: {status}");
+            // Only the WAN port serves reports between datacenters.
+            let is_absent = path.starts_with("/carrack.server.v1.Reports/") && status.code() == Code::Unimplemented;
+            assert!(is_refused || is_absent, "{path}: {status}");
         }
     });
 }

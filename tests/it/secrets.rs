@@ -261,6 +261,7 @@ fn assert_answers_are_clean(cluster: &Cluster, client: Http, accessor: &str, nee
         let path = route.path.replace("/namespace/{name}", "/namespace/team-a");
         let path = path.replace("/templated-policy/name/{name}", "/templated-policy/name/builtin/{name}");
         let path = path.replace("/builtin/{name}", "/builtin/service");
+        let path = path.replace("/confirmation/{name}", "/confirmation/halt");
         let path = path.replace("{accessor}", accessor).replace("{name}", "global-management");
         let path = path.replace("/intentions/{id}", &format!("/intentions/{id}"));
         let path = path.replace("/role/{id}", &format!("/role/{role}"));

@@ -290,14 +290,20 @@ impl Cluster {
     /// Panics if it does not, or ends.
     #[track_caller]
     pub fn wait_until_voting(&mut self, name: &str) {
-        wait::until(&format!("{name} to vote"), || {
+        let change = wait::until(&format!("{name} to vote"), || {
             if let Some(status) = self.server(name).ended() {
                 panic!("{name} ended with {status}\n{}", self.server(name).log_tail());
             }
             let status = self.servers[0].status(&self.token)?;
             let members = status["Members"].as_array().ok_or("no members are shown")?;
             let is_voting = members.iter().any(|member| member["NodeName"] == name && member["Voter"] == true);
-            wait::holds(is_voting, || format!("{members:?}"))
+            wait::holds(is_voting, || format!("{members:?}"))?;
+            Ok(status["LastLogIndex"].as_u64().expect("an index is a number"))
+        });
+        // Until the joint configuration is committed, the previous voters must still form a majority.
+        wait::until("the membership change to be committed", || {
+            let committed = self.servers[0].status(&self.token)?["CommittedIndex"].as_u64().unwrap_or_default();
+            wait::holds(committed >= change, || format!("{committed} of {change}"))
         });
     }
 
