@@ -100,9 +100,9 @@ impl CaProvider for OutsideProvider {
     fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
             self.answer().await?;
-            // Like a Vault mount that still has the root, it offers each revoked root once more.
-            let revoked = self.shared.book().revoked_roots.pop();
-            if let Some(root) = revoked.and_then(|id| self.inside().roots.get(&id).cloned()) {
+            // Like a Vault mount that still has the root, it offers a revoked root once more.
+            let revoked = std::mem::take(&mut self.shared.book().revoked_roots);
+            if let Some(root) = revoked.iter().find_map(|id| self.inside().roots.get(id).cloned()) {
                 return Ok(root);
             }
             let key = self.maker.make(request.key_kind)?;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use carrack_authority::{
-    Command, Outcome,
+    Command, Outcome, State,
     id::KeyId,
     levels::BANNED_ROOT_KEYS,
     root::{Ca, RootPhase},
@@ -29,9 +29,11 @@ impl Invariant for RevokedRootStaysRevoked {
             for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
                 if let (Command::RevokeRoot { root, .. }, Outcome::Done) = (&proposal.command, outcome) {
                     self.0.insert(*root);
-                    scene.shared.book().revoked_roots.push(*root);
                 }
             }
+            let has = |state: &State, root| state.roots(Ca::Mesh).find(root).is_some();
+            let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
+            scene.shared.book().revoked_roots.extend(removed);
         }
         let bundle = applied.after.roots(Ca::Mesh).bundle();
         if let Some(root) =

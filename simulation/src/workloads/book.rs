@@ -92,7 +92,7 @@ pub(crate) struct Book {
     pub(crate) generations: Generations,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) life_errors: BTreeMap<usize, String>,
-    /// Revoked roots that the outside provider has not offered again yet.
+    /// Revoked or tainted roots that have left the bundle, and that the outside provider has not offered again yet.
     pub(crate) revoked_roots: Vec<KeyId>,
     /// The trust domain, once a client has seen it.
     pub(crate) trust_domain: Option<TrustDomain>,
