@@ -233,7 +233,7 @@ impl Operator {
                 let is_good = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
                 self.until_answered(at, deadline, "PUT", path, Some(json!({})), is_good).await.map(drop)
             }
-            Job::Do(_, Action::RevokeServer) => self.revoke_server(deadline).await,
+            Job::Do(_, Action::RevokeServer) => self.revoke_server().await,
             Job::Do(at, Action::RollBack) => self.roll_back(at, deadline).await,
             Job::Undo(at, Action::SetTimeBack) => self.set_time_back(at, deadline).await,
             Job::Do(_, Action::SetTimeBack) | Job::Undo(..) => Ok(()),

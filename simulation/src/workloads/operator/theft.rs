@@ -1,5 +1,7 @@
 //! The disk of a server that was removed from the primary turns out to be in other hands.
 
+use std::time::Duration;
+
 use carrack_authority::{id::NodeId, levels::COMPROMISE};
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -8,24 +10,38 @@ use tokio::time::Instant;
 use super::{IS_REFUSED, Operator};
 use crate::{client::Answer, crypto::outside::OUTSIDE, faults::Target, world::PRIMARY};
 
+const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(20);
+
 impl Operator {
     /// Revokes a server. In half of the runs, the root is moved to the outside provider first. Afterwards the tainted roots are revoked, and
     /// the next rotation gives the provider the chance to offer one of them again.
-    pub(super) async fn revoke_server(&mut self, deadline: Instant) -> Result<(), String> {
-        let to_outside = json!({"Provider": OUTSIDE});
-        if !self.random.random_ratio(1, 2) || self.begin_rotation(PRIMARY, to_outside.clone(), deadline).await.is_err()
-        {
-            return self.revoke_removed_server(deadline).await;
+    pub(super) async fn revoke_server(&mut self) -> Result<(), String> {
+        let is_outside = self.random.random_ratio(1, 2) && self.rotate_to_outside().await.is_ok();
+        self.revoke_removed_server(self.until_given_up()).await?;
+        if !is_outside {
+            return Ok(());
         }
-        self.settled_ca_status(deadline).await?;
-        self.revoke_removed_server(deadline).await?;
+        let deadline = self.optional_step_deadline();
         let status = self.settled_ca_status(deadline).await?;
         for root in status["Roots"].as_array().into_iter().flatten().filter(|root| root["Tainted"].is_string()) {
             let (path, body) = ("/v1/carrack/ca/root-revocation", json!({"RootID": root["ID"], "Force": true}));
             let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
             self.until_answered(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
         }
-        self.begin_rotation(PRIMARY, to_outside, deadline).await
+        self.rotate_to_outside().await
+    }
+
+    /// The operator does one job at a time, so a step may be waiting for a later job, such as the end of a halt.
+    fn optional_step_deadline(&self) -> Instant {
+        Instant::now() + OPTIONAL_STEP_TIMEOUT * self.shared.scenario.slowness()
+    }
+
+    async fn rotate_to_outside(&mut self) -> Result<(), String> {
+        let deadline = self.optional_step_deadline();
+        self.settled_ca_status(deadline).await?;
+        let deadline = self.optional_step_deadline();
+        self.begin_rotation(PRIMARY, json!({"Provider": OUTSIDE}), deadline).await?;
+        self.settled_ca_status(deadline).await.map(drop)
     }
 
     /// Waits until no rotation and no response to a compromise is in progress.
