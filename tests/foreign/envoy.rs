@@ -131,7 +131,7 @@ impl Envoy {
     }
 }
 
-/// Handles each connection in a thread of its own, until the test process exits.
+/// Handles each connection in a separate thread, until the test process exits.
 fn serve(address: SocketAddr, handle: impl Fn(&TcpStream) -> Option<()> + Clone + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind(address).expect("the port is free");
     thread::spawn(move || {

@@ -12,7 +12,7 @@ use crate::{
 /// The identity of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientId {
-    /// An identity of our own trust domain.
+    /// An identity in the local trust domain.
     Local(SpiffeId),
     /// An identity of another trust domain. Its path has no meaning here.
     Foreign(SpiffeUri),

@@ -80,7 +80,7 @@ impl Hsm {
         self.of(&public)
     }
 
-    /// The private key of this public key, whoever made it: searched by its id as CKA_ID, then by the key itself.
+    /// Finds the matching private key, even if another tool generated it. Searches by CKA_ID, then by the public key.
     ///
     /// The key signs once here, which proves that it is the one.
     pub fn of(&self, key: &PublicKey) -> Result<HsmKey, HsmError> {

@@ -140,7 +140,7 @@ struct RootEntry {
     not_after: String,
     bridge: Option<BridgeEntry>,
     tainted: Option<String>,
-    /// If an issuer under this root is revoked: the effect, and the steps that end it.
+    /// If an issuer under this root is revoked: the impact and the recovery steps.
     revoked_issuer_advice: Option<String>,
     leaves: Vec<LeavesEntry>,
     /// Of a retired one: why it is still in the bundle.

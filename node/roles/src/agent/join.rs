@@ -48,7 +48,7 @@ pub enum AgentJoinError {
     /// A server was reachable, and its certificate was rejected.
     #[error("no server could be verified: {tried}")]
     Untrusted {
-        /// Each server and what happened.
+        /// The address and error of each server that was tried.
         tried: String,
     },
     /// A server answered what cannot be.

@@ -168,8 +168,8 @@ pub(super) async fn revoke_server(
     server_root.transpose().map(drop)
 }
 
-/// Whom a rotation that has just begun waits for, and what it means to go on without them: an operator with a stolen server decides now, and
-/// not when a day is over.
+/// Prints what blocks the new rotation and the consequences of skipping the wait.
+/// After a server is compromised, the operator must be able to decide immediately.
 async fn tell_who_holds_it_up(id: u64, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let until = Instant::now() + HELD_UP_AFTER;
     let rotation = loop {
