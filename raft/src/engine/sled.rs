@@ -51,6 +51,7 @@ impl SledEngine {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
         made.map_err(|error| broken(error.to_string()))?;
         wait_until_closed(path).map_err(|error| broken(error.to_string()))?;
+        remove_partial_snapshots(path).map_err(|error| broken(error.to_string()))?;
         order_writes(path);
         // sled panics on some damage; nothing of it stays after a panic here.
         let opened = catch_unwind(AssertUnwindSafe(|| open_database(path)));
@@ -345,6 +346,18 @@ fn wait_until_closed(path: &Path) -> std::io::Result<()> {
             Ok(()) => return file.unlock(),
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_PAUSE),
             Err(TryLockError::Error(_)) => break,
+        }
+    }
+    Ok(())
+}
+
+/// While it opens, sled writes an index of its pages to `snap.*.generating` and then renames the file. If a full disk or a crash
+/// interrupts that, the next open reads the partial file and reports corruption. The previous index is deleted only after the rename.
+fn remove_partial_snapshots(path: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with("snap.") && name.ends_with(".generating")) {
+            std::fs::remove_file(entry.path())?;
         }
     }
     Ok(())

@@ -37,6 +37,21 @@ fn a_database_opens_once_its_former_user_has_let_go_of_it() {
 }
 
 #[test]
+fn a_database_opens_after_an_interrupted_open() {
+    // A full disk leaves the file empty, and SIGKILL can leave any prefix.
+    for partial in [&[][..], &[7; 100]] {
+        let (place, mut former) = engine();
+        former.append(&[entry(1, 10)]).unwrap();
+        former.database.flush().unwrap();
+        drop(former);
+        wait_until_closed(place.path()).unwrap();
+        std::fs::write(place.path().join("snap.0000000000100000.generating"), partial).unwrap();
+        let mut engine = SledEngine::open(place.path()).unwrap();
+        assert_eq!(engine.recover(None).unwrap(), [entry(1, 10)]);
+    }
+}
+
+#[test]
 fn truncating_and_purging_leave_what_is_between() {
     let (_place, mut engine) = engine();
     let entries: Vec<Indexed> = (1..=300).map(|index| entry(index, 5000)).collect();
