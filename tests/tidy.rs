@@ -38,6 +38,19 @@ fn no_dependency_is_built_twice() {
 }
 
 #[test]
+fn the_release_binary_has_no_test_feature() {
+    expect_none(&features::with_test_features(&features::of_release_binary()));
+}
+
+/// Test builds get these features from other crates too, so no unit test would notice that the release binary lacks them.
+#[test]
+fn the_release_binary_supports_unicode_in_regular_expressions() {
+    let dependencies = features::of_release_binary();
+    let parser = dependencies.iter().find(|line| line.starts_with("regex-syntax ")).expect("regex has a parser");
+    assert!(parser.split([',', '|']).any(|feature| feature == "unicode"), "{parser}");
+}
+
+#[test]
 fn optimised_libraries_keep_their_overflow_checks_and_tests_are_compiled_as_ever() {
     let of_library = compiler::arguments("carrack-raft", "carrack_raft", &["lib.rs"]);
     for flag in ["lib.rs", "-Copt-level=2", "-Coverflow-checks=on"] {

@@ -12,8 +12,8 @@ use toml::Table;
 
 use crate::binary;
 
-/// The commit that users run: the first with storage format 1.
-const COMMIT: &str = "980312ddfff299392e4feab1cd64db7af10fe7e1";
+/// The newest release, which has feature level 2. The stored data directories in the tests cover older releases.
+const COMMIT: &str = "1419eaff52aac59af04587128376cd037aa784ee";
 
 /// The `carrack` binary of the released commit.
 ///
@@ -37,8 +37,7 @@ fn build() -> anyhow::Result<PathBuf> {
     if !built.exists() {
         reuse_dependencies(&binary::target_directory().join("debug"), &target.join("debug"))?;
         let mut cargo = Command::new(env!("CARGO"));
-        // Its lock file keeps its versions, and gains the list of features.
-        cargo.args(["build", "--quiet", "--workspace", "--bin", "carrack"]);
+        cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
         // Built once: what makes a second build faster would only fill the disk.
         cargo.env("CARGO_INCREMENTAL", "0");
         // Optimising it would take longer than its test.
@@ -64,26 +63,16 @@ fn check_out(directory: &Path, sources: &Path) -> anyhow::Result<()> {
     let found = git.wait()?;
     ensure!(found.success(), "this clone lacks the commit (a shallow one? `git fetch --unshallow` brings it): {found}");
     ensure!(unpacked.success(), "tar ended with {unpacked}");
-    build_like_today(&partial)?;
+    use_current_profiles(&partial)?;
     fs::rename(&partial, sources).context("moving the sources to their place")
 }
 
-/// Gives the sources today's profiles and features of dependencies, so that what was compiled for the tests fits.
-fn build_like_today(sources: &Path) -> anyhow::Result<()> {
-    const FEATURES: &str = "raft/features";
+/// Replaces the profiles of the released sources with the current ones, so that cargo can reuse the dependencies of the test build.
+fn use_current_profiles(sources: &Path) -> anyhow::Result<()> {
     let read = |workspace: &Path| anyhow::Ok(fs::read_to_string(workspace.join("Cargo.toml"))?.parse::<Table>()?);
-    let (today, mut manifest) = (read(binary::workspace())?, read(sources)?);
-    manifest["profile"] = today["profile"].clone();
-    manifest["workspace"]["members"].as_array_mut().context("the workspace has no members")?.push(FEATURES.into());
-    let dependencies = manifest["workspace"]["dependencies"].as_table_mut().context("it has no dependencies")?;
-    for (name, dependency) in today["workspace"]["dependencies"].as_table().context("we have no dependencies")? {
-        dependencies.entry(name).or_insert_with(|| dependency.clone());
-    }
-    fs::write(sources.join("Cargo.toml"), manifest.to_string())?;
-    let copied =
-        Command::new("cp").arg("-R").arg(binary::workspace().join(FEATURES)).arg(sources.join("raft")).status()?;
-    ensure!(copied.success(), "copying {FEATURES} ended with {copied}");
-    Ok(())
+    let (current, mut manifest) = (read(binary::workspace())?, read(sources)?);
+    manifest["profile"] = current["profile"].clone();
+    Ok(fs::write(sources.join("Cargo.toml"), manifest.to_string())?)
 }
 
 /// Copies what was compiled of other projects: cargo builds again only what differs. Times stay, because cargo compares them.

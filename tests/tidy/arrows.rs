@@ -1,5 +1,5 @@
 //! Which crate may know which: `tests -> { simulation, node } -> assembly -> api -> roles -> outside -> host -> { raft, federation } -> proto ->
-//! authority`, `outside -> aws-pca`, `outside -> pkcs11 -> authority`, `simulation -> still-clock`, and nothing else but `features`, which has no code.
+//! authority`, `outside -> aws-pca`, `outside -> pkcs11 -> authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::files::root;
 
 /// Our crates from the bottom up. Each may name those of the layers below its own.
 const LAYERS: [&[&str]; 11] = [
-    &[FEATURES],
+    &[WORKSPACE_HACK],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
     &["carrack-proto", "carrack-pkcs11"],
     &["carrack-raft", "carrack-federation"],
@@ -28,8 +28,8 @@ const KEY_HOLDERS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
 /// What replaces the C library's clock: the simulator alone links it.
 const STILL_CLOCK: &str = "carrack-still-clock";
 
-/// The list of dependencies' features, which every crate may name.
-const FEATURES: &str = "carrack-features";
+/// Unifies the features of dependencies in test builds. It may only be a dev-dependency.
+const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 
 /// What `authority` may use: nothing with a clock, randomness, IO or an async runtime, and no parser but that of
 /// the regular expressions in intentions, which `apply` never runs.
@@ -37,7 +37,7 @@ const FEATURES: &str = "carrack-features";
 const PURE: [&str; 19] = [
     "aws-lc-rs (dev)",
     "base64",
-    "carrack-features (dev)",
+    "carrack-workspace-hack (dev)",
     "expect-test (dev)",
     "hcl-rs (dev)",
     "imbl",
@@ -98,6 +98,7 @@ fn violation(arrow: &Arrow) -> Option<String> {
     let is_ours = to == "carrack" || to.starts_with("carrack-");
     let is_allowed = match to {
         STILL_CLOCK => arrow.from == "carrack-simulation",
+        WORKSPACE_HACK => arrow.to.ends_with(" (dev)"),
         _ if KEY_HOLDERS.contains(&to) => arrow.from == "carrack-outside",
         _ => layer_of(to).is_some_and(|to| to < from),
     };
@@ -163,7 +164,8 @@ mod tests {
             ("carrack-roles", "carrack-api"),
             ("carrack-host", STILL_CLOCK),
             ("carrack-unheard-of", "serde"),
-            (FEATURES, "carrack-authority"),
+            (WORKSPACE_HACK, "carrack-authority"),
+            ("carrack-raft", WORKSPACE_HACK),
         ];
         for arrow in forbidden {
             assert_eq!(violations(&arrows(&[arrow])).len(), 1, "{arrow:?}");
@@ -185,7 +187,7 @@ mod tests {
             ("carrack-outside", "carrack-pkcs11"),
             ("carrack-pkcs11", "carrack-authority"),
             ("carrack-raft", "openraft"),
-            ("carrack-raft", FEATURES),
+            ("carrack-raft", "carrack-workspace-hack (dev)"),
         ];
         assert_eq!(violations(&arrows(&allowed)), Vec::<String>::new());
     }

@@ -1,36 +1,47 @@
-//! One set of features for each dependency, whatever is built: with two sets a crate, and all that uses it, is built twice.
+//! Checks the features of dependencies. All test builds must use one set, or cargo builds a crate and its dependents twice. The release
+//! binary must have no feature that is meant for tests.
 
 use std::{collections::BTreeSet, process::Command};
 
 use super::files::root;
 
-/// What is built alone: a package, and the kinds of dependencies that take part. The tests of a crate bring its dev-dependencies in.
-const ALONE: [(&str, &str); 15] = [
-    ("carrack", "normal,build"),
-    ("carrack", "normal,build,dev"),
-    ("carrack-simulation", "normal,build"),
-    ("carrack-tests", "normal,build"),
-    ("carrack-assembly", "normal,build,dev"),
-    ("carrack-api", "normal,build,dev"),
-    ("carrack-roles", "normal,build,dev"),
-    ("carrack-outside", "normal,build,dev"),
-    ("carrack-host", "normal,build,dev"),
-    ("carrack-raft", "normal,build,dev"),
-    ("carrack-federation", "normal,build,dev"),
-    ("carrack-pkcs11", "normal,build,dev"),
-    ("carrack-proto", "normal,build,dev"),
-    ("carrack-authority", "normal,build,dev"),
-    ("carrack-features", "normal,build"),
+/// Packages whose tests are commonly run alone, with `cargo test -p`.
+const TESTED_ALONE: [&str; 13] = [
+    "carrack",
+    "carrack-simulation",
+    "carrack-tests",
+    "carrack-assembly",
+    "carrack-api",
+    "carrack-roles",
+    "carrack-outside",
+    "carrack-host",
+    "carrack-raft",
+    "carrack-federation",
+    "carrack-pkcs11",
+    "carrack-proto",
+    "carrack-authority",
 ];
 
-/// Dependencies that a build of one package makes with other features than a build of the workspace.
+/// Dependencies that the tests of one package build with other features than the tests of the workspace.
 pub(crate) fn built_twice() -> Vec<String> {
     let workspace = features(&["--workspace", "--edges", "normal,build,dev"]);
-    let alone = ALONE.iter().flat_map(|(package, edges)| {
-        other_sets(package, &features(&["--package", package, "--edges", edges]), &workspace)
+    let alone = TESTED_ALONE.iter().flat_map(|package| {
+        other_sets(package, &features(&["--package", package, "--edges", "normal,build,dev"]), &workspace)
     });
     let with_all = features(&["--workspace", "--all-features", "--edges", "normal,build,dev"]);
     alone.chain(other_sets("without --all-features, the workspace", &workspace, &with_all)).collect()
+}
+
+/// The dependencies of the release binary, as `name version|features`.
+pub(crate) fn of_release_binary() -> BTreeSet<String> {
+    features(&["--package", "carrack", "--edges", "normal,no-proc-macro"])
+}
+
+/// The dependencies that have a feature for tests enabled, such as tokio's `test-util`.
+pub(crate) fn with_test_features(dependencies: &BTreeSet<String>) -> Vec<String> {
+    let is_for_tests = |feature: &str| feature.split(['-', '_']).any(|word| word.starts_with("test"));
+    let has_one = |line: &&String| line.split_once('|').is_some_and(|(_, all)| all.split(',').any(is_for_tests));
+    dependencies.iter().filter(has_one).cloned().collect()
 }
 
 /// Each dependency with its features, as `name version|features`.
@@ -43,14 +54,14 @@ fn features(selection: &[&str]) -> BTreeSet<String> {
         .expect("cargo can be started");
     assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
     let text = String::from_utf8_lossy(&tree.stdout).replace(" (proc-macro)", "").replace(" (*)", "");
-    // Ours differ on purpose: only the simulator has the bugs on purpose.
+    // The features of our own crates select optional providers and tests.
     text.lines().filter(|line| line.contains('|') && !line.starts_with("carrack")).map(str::to_owned).collect()
 }
 
 fn other_sets(package: &str, alone: &BTreeSet<String>, workspace: &BTreeSet<String>) -> Vec<String> {
     let other = alone.difference(workspace).map(|line| {
         let (name, features) = line.split_once('|').unwrap_or((line, ""));
-        format!("{package} alone builds {name} with the features `{features}`: add those that the workspace has beside them to raft/features/Cargo.toml")
+        format!("{package} alone builds {name} with the features `{features}`: add those that the workspace has beside them to tests/workspace-hack/Cargo.toml")
     });
     other.collect()
 }
@@ -65,5 +76,6 @@ mod tests {
         let workspace = set(&["tokio v1.0.0|net,test-util", "serde v1.0.0|std"]);
         assert_eq!(other_sets("carrack", &set(&["tokio v1.0.0|net"]), &workspace).len(), 1);
         assert_eq!(other_sets("carrack", &set(&["serde v1.0.0|std"]), &workspace), Vec::<String>::new());
+        assert_eq!(with_test_features(&workspace), ["tokio v1.0.0|net,test-util"]);
     }
 }
