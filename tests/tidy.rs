@@ -5,7 +5,6 @@ mod tidy {
     pub(crate) mod advisories;
     pub(crate) mod arrows;
     pub(crate) mod attributes;
-    pub(crate) mod compiler;
     pub(crate) mod features;
     pub(crate) mod files;
     pub(crate) mod links;
@@ -15,7 +14,7 @@ mod tidy {
     pub(crate) mod stored;
 }
 
-use tidy::{advisories, arrows, attributes, compiler, features, files, links, names, readers, stored};
+use tidy::{advisories, arrows, attributes, features, files, links, names, readers, stored};
 
 #[track_caller]
 fn expect_none(violations: &[String]) {
@@ -48,30 +47,6 @@ fn the_release_binary_supports_unicode_in_regular_expressions() {
     let dependencies = features::of_release_binary();
     let parser = dependencies.iter().find(|line| line.starts_with("regex-syntax ")).expect("regex has a parser");
     assert!(parser.split([',', '|']).any(|feature| feature == "unicode"), "{parser}");
-}
-
-#[test]
-fn optimised_libraries_keep_their_overflow_checks_and_tests_are_compiled_as_ever() {
-    let of_library = compiler::arguments("carrack-raft", "carrack_raft", &["lib.rs"]);
-    for flag in ["lib.rs", "-Copt-level=2", "-Coverflow-checks=on"] {
-        assert!(of_library.iter().any(|argument| argument == flag), "{flag} is not in {of_library:?}");
-    }
-    assert_eq!(compiler::arguments("carrack-raft", "carrack_raft", &["lib.rs", "--test"]), ["lib.rs", "--test"]);
-    assert_eq!(compiler::arguments("carrack-proto", "build_script_build", &["build.rs"]), ["build.rs"]);
-}
-
-#[test]
-fn quicken_refuses_before_it_builds_when_no_build_could_come_of_it() {
-    let cases = [
-        ("--seeds", None, 2, "takes `--thorough` or no argument, not `--seeds`"),
-        ("--thorough", None, 1, "absent-profdata is missing"),
-        ("--thorough", Some("-g"), 1, "RUSTFLAGS is set"),
-    ];
-    for (argument, rustflags, code, text) in cases {
-        let (ended, said) = compiler::quicken_without_llvm(argument, rustflags);
-        assert_eq!(ended, Some(code), "{said}");
-        assert!(said.contains(text) && said.lines().count() == 1, "{said}");
-    }
 }
 
 #[test]

@@ -142,14 +142,9 @@ fn expect_equal(cluster: &Cluster) {
     }
 }
 
-/// An answer without what each server sees for itself: who answers it, and who lags; and without what the released one does not show yet:
-/// that a policy holds in every datacenter, and what it is that `global-management` allows.
+/// Removes the fields that each server computes for itself, such as reachability and replication lag.
 fn replicated(mut answer: Value) -> Value {
     for object in answer.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-        object.retain(|name, value| name != "Datacenters" || !value.is_null());
-        if object.get("Name").is_some_and(|name| name == "global-management") {
-            object.remove("Hash");
-        }
         object.retain(|name, _| !["Reachable", "ReplicationLag", "Role", "AdmittedBy"].contains(&name.as_str()));
     }
     answer
@@ -186,6 +181,6 @@ fn finish(cluster: &Cluster) -> Ended {
 #[track_caller]
 fn expect_refused(finish: &Ended, older: &str) {
     assert_eq!(finish.code, Some(1), "{finish:?}");
-    assert!(finish.errors.contains("the feature level stays 1"), "{finish:?}");
-    assert!(finish.errors.contains(&format!(" {older} (1)")), "{finish:?}");
+    assert!(finish.errors.contains("the feature level stays 2"), "{finish:?}");
+    assert!(finish.errors.contains(&format!(" {older} (2)")), "{finish:?}");
 }

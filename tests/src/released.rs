@@ -40,8 +40,6 @@ fn build() -> anyhow::Result<PathBuf> {
         cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
         // Built once: what makes a second build faster would only fill the disk.
         cargo.env("CARGO_INCREMENTAL", "0");
-        // Optimising it would take longer than its test.
-        cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
         // Not from its own directory: cargo would join its compiler flags to ours, and build everything again for that.
         cargo.arg("--manifest-path").arg(sources.join("Cargo.toml")).current_dir(binary::workspace());
         let status = cargo.arg("--target-dir").arg(&target).status()?;
