@@ -14,6 +14,10 @@ mod tidy {
     pub(crate) mod stored;
 }
 
+// Shared as a file, because linking the simulator would replace this process's clock.
+#[path = "../simulation/src/cli/mutants/catalog.rs"]
+mod mutants;
+
 use tidy::{advisories, arrows, attributes, features, files, links, names, readers, stored};
 
 #[track_caller]
@@ -50,9 +54,20 @@ fn the_release_binary_supports_unicode_in_regular_expressions() {
 }
 
 #[test]
-fn only_the_simulator_turns_on_bugs_on_purpose() {
-    let planters = arrows::planters();
-    assert!(arrows::is_planted_by_the_simulator_alone(&planters), "{planters:?}");
+fn each_edit_of_a_mutant_matches_exactly_once_and_the_table_is_current() {
+    let root = files::root();
+    let all = mutants::load(&root).unwrap();
+    assert!(!mutants::mutated_files(&root, &all).unwrap().is_empty());
+    let table = std::fs::read_to_string(root.join(mutants::TABLE)).unwrap();
+    assert!(table == mutants::table(&all), "{} is stale: run `cargo simulate mutants --update`", mutants::TABLE);
+}
+
+#[test]
+fn only_the_simulator_replaces_the_internal_parameters() {
+    let sources = files::rust_sources();
+    let installers = sources.iter().filter(|(_, text)| text.contains(concat!("Parameters::", "install(")));
+    let paths: Vec<&str> = installers.map(|(path, _)| path.as_str()).collect();
+    assert_eq!(paths, ["authority/src/parameters.rs", "simulation/src/world/mod.rs"]);
 }
 
 #[test]

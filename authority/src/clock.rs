@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, State, levels::CLOCKS, planted, time::Timestamp};
+use crate::{Command, State, levels::CLOCKS, parameters::Parameters, time::Timestamp};
 
 /// A gap up to this is none: clocks are read over a network.
 pub const AHEAD_MIN: Duration = Duration::from_secs(5);
 /// Up to this gap certificates are dated by the clocks, and are valid at once. Beyond it none is issued.
 pub const AHEAD_MAX: Duration = Duration::from_secs(86_400);
-/// After a jump by more than [`AHEAD_MAX`] nothing is deleted for so many seconds: whoever sets clocks at a start is done by then.
-const DOUBT_SECONDS: usize = 3600;
 /// How many jumps are kept: the longest, which a majority may set back.
 const JUMPS_MAX: usize = 16;
 /// How far what an operator's command names may be from what the leader has recorded.
@@ -38,11 +36,6 @@ pub struct Jump {
     pub to: Timestamp,
 }
 
-/// How long what has ended by a long jump may not have ended.
-fn doubt() -> Duration {
-    Duration::from_secs(planted::bound(planted::Bound::SecondsOfDoubt, DOUBT_SECONDS) as u64)
-}
-
 impl LogClock {
     /// The log's time of a stamp.
     pub fn time_of(&self, stamp: Timestamp) -> Timestamp {
@@ -56,7 +49,7 @@ impl LogClock {
 
     /// The time by the servers' clocks when the log's is `now`.
     pub fn by_clocks(&self, now: Timestamp) -> Timestamp {
-        if planted::is(planted::Bug::DatedByLogTime) { now } else { now.minus(self.ahead) }
+        now.minus(self.ahead)
     }
 
     /// From when, and for how long, a CA certificate is signed that shall live for `ttl` from the log's time `now` on. It begins by the clocks,
@@ -101,7 +94,8 @@ impl LogClock {
             let later = self.jumps.iter().filter(|later| later.from >= jump.to);
             later.map(|later| later.to.since(later.from)).sum()
         };
-        let is_recent = move |jump: &&Jump| now.since(jump.to).saturating_sub(slept_since(jump)) <= doubt();
+        let grace = Parameters::current().clock_jump_grace;
+        let is_recent = move |jump: &&Jump| now.since(jump.to).saturating_sub(slept_since(jump)) <= grace;
         // A datacenter begins with a jump from the epoch, before which there was nothing.
         let recent = self.jumps.iter().filter(|jump| jump.from > Timestamp::EPOCH).filter(is_recent);
         recent.map(|jump| jump.to.since(jump.from))
@@ -159,7 +153,7 @@ impl State {
 mod tests {
     use super::*;
 
-    const DOUBT: Duration = Duration::from_secs(DOUBT_SECONDS as u64);
+    const DOUBT: Duration = Parameters::DEFAULT.clock_jump_grace;
     const DAY: Duration = Duration::from_secs(86_400);
     const START: Timestamp = Timestamp(1_000_000_000_000);
 

@@ -18,7 +18,6 @@ use crate::{
     command::Command,
     id::FeatureLevel,
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     state::StateRecord,
 };
 
@@ -313,7 +312,7 @@ impl State {
     /// Refuses a command that some server of this datacenter may not be able to read: before the log, and alike in every apply. The
     /// bootstrap sets the level and so comes before it.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
-        if self.cluster().is_none() || planted::is(Bug::CommandBeforeItsLevel) {
+        if self.cluster().is_none() {
             return Ok(());
         }
         self.require(command.level())

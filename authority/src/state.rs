@@ -68,7 +68,6 @@ use crate::{
     outcome::{Applied, Outcome, Rejection, WatchKey},
     outside::{OutsideProvider, RequestedRoot},
     partners::PartnerPolling,
-    planted::{self, Bug},
     revocation::{Revocations, RevokedIssuers},
     root::{Ca, RootSet},
     rotation::{Fence, HeardActivation, HeardStanding, LastRotation, Rotation, TaintedRoot},
@@ -246,7 +245,7 @@ impl State {
             // Those of destinations were set as they changed: some have ended.
             let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
             if !has_own && self.supports(key.level()) {
-                self.modified.insert(*key, Revision(index.saturating_sub(hash_order(key))));
+                self.modified.insert(*key, Revision(index));
             }
         }
         Applied { outcomes, touched: change.touched }
@@ -567,13 +566,5 @@ impl Change {
 
     const fn revision(&self) -> Revision {
         Revision(self.index)
-    }
-}
-/// Nothing, but for a planted bug: what a hash map's order, another one for each map, brings into the state.
-fn hash_order(key: &WatchKey) -> u64 {
-    use std::hash::BuildHasher;
-    match planted::is(Bug::HashOrderInApply) {
-        true => std::hash::RandomState::new().hash_one(key) % 2,
-        false => 0,
     }
 }

@@ -9,7 +9,6 @@ use uuid::Uuid;
 use crate::{
     id::{Digest, KeyId, NodeId, Revision},
     key::{KeyKind, PublicKey},
-    planted::{self, Bug},
     spiffe::{Name, TrustDomain},
     time::Timestamp,
 };
@@ -77,7 +76,7 @@ impl JwtKey {
 
     /// Whether it may sign: every datacenter publishes it.
     pub fn signs(&self, now: Timestamp) -> bool {
-        (self.unconfirmed.is_empty() || planted::is(Bug::JwtKeySignsUnpublished)) && now < self.signs_until
+        self.unconfirmed.is_empty() && now < self.signs_until
     }
 }
 

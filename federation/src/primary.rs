@@ -7,7 +7,6 @@ use carrack_authority::{
     federation::{Change, Cursor, Next, RemoteIssuer, Table, next, table_keys},
     id::{FeatureLevel, Revision},
     key::Der,
-    planted::{self, Bug},
     root::{Ca, RootPhase},
     spiffe::Name,
     x509::csr::{CsrLimits, VerifiedIssuerCsr},
@@ -186,9 +185,6 @@ pub async fn sign_issuer(
     let to_sign =
         IssuerToSign { csr: csr.clone(), datacenter: datacenter.clone(), server: asked.node_name.clone(), now, ttl };
     let signed = signer.sign(&root, to_sign).await.map_err(PrimaryError::Unavailable)?;
-    if planted::is(Bug::IssuerBeforeRecord) {
-        return Ok(signed.der);
-    }
     let issuer = RemoteIssuer {
         id: key,
         datacenter: datacenter.clone(),

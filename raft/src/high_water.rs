@@ -3,10 +3,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{
-    id::{NodeId, StoreId},
-    planted::{self, Bug},
-};
+use carrack_authority::id::{NodeId, StoreId};
 use carrack_proto::stored::{
     self, Kind, Schema,
     v1::{HighWater, Vote},
@@ -46,9 +43,6 @@ impl HighWaterFile {
 
     /// Writes the vote, durably.
     pub(crate) fn save_vote(&mut self, vote: Vote) -> Result<(), HighWaterError> {
-        if planted::is(Bug::VoteNotWritten) {
-            return Ok(());
-        }
         self.write(HighWater { vote: Some(vote), last_index: self.last_index, ..self.written.clone() })
     }
 
@@ -95,9 +89,6 @@ pub(crate) fn check(
     store: StoreId,
     last_index: Option<u64>,
 ) -> Result<(), HighWaterError> {
-    if planted::is(Bug::LostStoreAccepted) {
-        return Ok(());
-    }
     if file.store != store {
         return Err(HighWaterError::OtherStore { node, expected: file.store, found: store });
     }

@@ -1,6 +1,5 @@
 //! Linearizable reads from any server: everybody who asks while a round to the leader is under way shares the next round.
 
-use carrack_authority::planted::{self, Bug};
 use std::{sync::Arc, time::Duration};
 
 use tokio::{
@@ -62,9 +61,6 @@ impl Reader {
 
     /// A state that is at least as new as every outcome that anybody had before the call, and knows what time it is.
     pub(crate) async fn read(&self, published: &Published, deadline: Instant) -> Result<Arc<AppliedState>, ReadError> {
-        if planted::is(Bug::ReadWithoutLeader) {
-            return Ok(published.current());
-        }
         let (reply, index) = oneshot::channel();
         self.queue.try_send(Reading { deadline, reply }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use carrack_authority::planted::{self, Bug};
 use openraft::{Config, ConfigError, SnapshotPolicy, StepDownPolicy};
 
 use crate::{log_store::Keep, network::LinkTimings, proposer::InFlight};
@@ -92,8 +91,7 @@ impl Tuning {
             removed_leader_step_down: StepDownPolicy::After(millis(self.heartbeat)),
             // A leader that no majority answers is silent for so long, then speaks for as long: a follower that it alone still reaches may
             // vote meanwhile. One silence has room for a vote that ties and for a candidate whose log is too short.
-            quorum_loss_probe_interval: Some(millis(self.election_max * QUIET_ELECTIONS))
-                .filter(|_| !planted::is(Bug::UnansweredLeaderSpeaks)),
+            quorum_loss_probe_interval: Some(millis(self.election_max * QUIET_ELECTIONS)),
             ..Config::default()
         };
         config.validate()
@@ -101,9 +99,6 @@ impl Tuning {
 
     /// The longest timeout that openraft accepts: just below the minimum election timeout, which is also the timeout of a vote.
     fn heartbeat_timeout(&self) -> Duration {
-        if planted::is(Bug::RpcTimeoutFromHeartbeat) {
-            return self.heartbeat;
-        }
         self.election_min.saturating_sub(Duration::from_millis(1)).max(self.heartbeat)
     }
 

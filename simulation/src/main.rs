@@ -1,4 +1,4 @@
-//! `carrack-simulation`: runs seeds, replays one, shrinks its faults, and shows within how many seeds planted bugs are caught.
+//! `carrack-simulation`: runs seeds, replays one, shrinks its faults, and checks that mutants are caught.
 
 use std::process::ExitCode;
 

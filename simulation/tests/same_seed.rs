@@ -16,7 +16,7 @@ fn report(arguments: &[&str]) -> Value {
 
 #[test]
 fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another() {
-    // Seeds of small worlds: outside of CI this test runs unoptimised.
+    // Seeds of small worlds, because the test build is not optimized.
     let (one, again, other) = (report(&["7"]), report(&["7"]), report(&["10"]));
     assert_eq!(one["violations"], serde_json::json!([]));
     assert!(one["events"].as_u64() > Some(100), "{one}");
@@ -26,10 +26,17 @@ fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another(
 
 #[test]
 fn a_failing_seed_says_how_to_see_it_again_and_fails_the_command() {
-    let output = simulator(&["replay", "7", "--plant", "pem-without-newline"]);
+    // With this latency, no election can succeed.
+    let mut world: Value = serde_json::from_str(include_str!("../seeds/clock-behind-the-log.json")).unwrap();
+    for latency in ["latency_min", "latency_max"] {
+        world["scenario"][latency]["secs"] = 30.into();
+    }
+    let file = format!("{}/unreachable-servers.json", env!("CARGO_TARGET_TMPDIR"));
+    std::fs::write(&file, world.to_string()).unwrap();
+    let output = simulator(&["replay", "--file", &file]);
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8_lossy(&output.stderr);
-    for expected in ["seed 7 FAILED", "served_chain_minimal", "configuration: {", "replay 7", "the last "] {
+    for expected in ["seed 38 FAILED", "liveness", "configuration: {", &format!("replay --file {file}"), "the last "] {
         assert!(said.contains(expected), "{expected} is not in: {said}");
     }
 }

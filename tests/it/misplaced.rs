@@ -14,12 +14,12 @@ const NOT_ASKED: [&str; 1] = ["dev"];
 const ADDRESSES: [&str; 3] = ["http_addr", "probes", "probe"];
 
 /// A secret, and what of it would give it away.
-struct Planted {
+struct Canary {
     text: String,
     marks: Vec<String>,
 }
 
-impl Planted {
+impl Canary {
     fn new(text: &str, marks: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { text: text.into(), marks: marks.into_iter().map(Into::into).collect() }
     }
@@ -41,10 +41,10 @@ fn no_message_repeats_a_secret_that_was_given_in_the_place_of_something_else() {
     let age = "AGE-SECRET-KEY-1XC9ZVXNLW2VKVMP6LL5597VN9MZKPU54NP943DWMJPE4JL8TQ7FSJM82J4";
     let join = cluster.join_token("unused");
     let secrets = [
-        Planted::new(&key.replace('\n', " "), lines.clone()),
-        Planted::new(uuid, [uuid]),
-        Planted::new(age, [age[20..40].to_owned()]),
-        Planted::new(&join, [join[20..60].to_owned()]),
+        Canary::new(&key.replace('\n', " "), lines.clone()),
+        Canary::new(uuid, [uuid]),
+        Canary::new(age, [age[20..40].to_owned()]),
+        Canary::new(&join, [join[20..60].to_owned()]),
     ];
     let directory = tempfile::tempdir().expect("a directory");
     let mut asked = 0;

@@ -133,7 +133,7 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
         assert_ne!(answer.status, 500, "{path}: {}", answer.body);
         assert_eq!(needles.found_in(answer.body.as_bytes()), Vec::<&str>::new(), "{path}: {}", answer.body);
     }
-    let (_, key) = key_and_request(cluster, "planted");
+    let (_, key) = key_and_request(cluster, "canary");
     needles.add_key("the key of a configuration", key.as_bytes());
     let body = json!({ "Provider": "consul", "Config": { "PrivateKey": key, "RootCert": "x" } });
     let refused = client.send("PUT", "/v1/connect/ca/configuration", Some(&body)).expect("an answer comes");

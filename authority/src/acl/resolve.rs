@@ -14,7 +14,6 @@ use super::{
 use crate::{
     given::Given,
     intention::Party,
-    planted::{self, Bug},
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffePath},
 };
 
@@ -212,7 +211,6 @@ impl Authorizer {
     /// Whether the tokens and policies of a namespace may be written.
     pub fn acl_write(&self, namespace: &Name) -> bool {
         self.allows(Resource::Acl, namespace.as_str(), "", Access::Write)
-            || (planted::is(Bug::AclWriteCrossesNamespaces) && self.acl_write_somewhere())
     }
 
     /// Whether a namespace may be seen: as Consul has it, by whoever may see anything in it.

@@ -6,10 +6,7 @@ use std::ops::Bound;
 use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
-use crate::{id::Revision, planted};
-
-/// The most records that are remembered for one table: an outage in which more of them change costs one reading of the whole.
-const REMEMBERED_MAX: usize = 16_384;
+use crate::{id::Revision, parameters::Parameters};
 
 /// The last changes of one table, each record once.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +23,7 @@ impl History {
             self.by_revision.remove(&(former, key));
         }
         self.by_revision.insert((revision, key));
-        if self.by_revision.len() > planted::bound(planted::Bound::RememberedChanges, REMEMBERED_MAX)
+        if self.by_revision.len() > Parameters::current().remembered_changes
             && let Some((oldest, key)) = self.by_revision.get_min().copied()
         {
             self.by_revision.remove(&(oldest, key));
@@ -45,7 +42,6 @@ impl History {
         let start = Bound::Excluded((revision, after.unwrap_or(Uuid::max())));
         // Of the last forgotten revision some changes may be left: enough only for who has all of it.
         let is_here = self.forgotten < revision || (self.forgotten == revision && after.is_none());
-        let is_here = is_here || planted::is(planted::Bug::GapNotRead);
         is_here.then(|| self.by_revision.range((start, Bound::Unbounded)).copied())
     }
 
@@ -102,13 +98,14 @@ mod tests {
     #[test]
     fn who_was_away_for_longer_than_it_reaches_is_told_so() {
         let mut history = History::default();
-        let count = REMEMBERED_MAX as u64 + 10;
+        let remembered = Parameters::DEFAULT.remembered_changes;
+        let count = remembered as u64 + 10;
         for revision in 1..=count {
             history.note(Revision(revision), key(revision.into()));
         }
         assert_eq!(history.forgotten(), Revision(10));
         assert_eq!(since(&history, 9, None), None);
         assert_eq!(since(&history, 10, Some(0)), None, "a part of a revision of which something is forgotten");
-        assert_eq!(since(&history, 10, None).map(|changes| changes.len()), Some(REMEMBERED_MAX));
+        assert_eq!(since(&history, 10, None).map(|changes| changes.len()), Some(remembered));
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     id::Revision,
     intention::{Intention, IntentionKey},
     outcome::WatchKey,
-    planted,
+    parameters::Parameters,
     revocation::{Revocation, RevocationKey, RevokedIssuer},
     root::{Ca, Root},
     service_names::{NamedKey, ServiceNames},
@@ -20,8 +20,6 @@ use crate::{
     trust::{FederatedBundle, JwtKey},
 };
 
-/// The most records of one change.
-const RECORDS_MAX: usize = 512;
 /// A change has about this many bytes and one record more: it is one value in the follower's log.
 const BYTES_MAX: usize = 128 * 1024;
 /// What one entry changed is not parted while a table is read: this much of it, and a change as above before it, are one value in the
@@ -29,7 +27,7 @@ const BYTES_MAX: usize = 128 * 1024;
 const ENTRY_BYTES_MAX: usize = 256 * 1024;
 
 fn records_max() -> usize {
-    planted::bound(planted::Bound::FollowedRecords, RECORDS_MAX)
+    Parameters::current().records_per_change
 }
 
 /// What follows a cursor.
@@ -362,7 +360,7 @@ fn identities(services: &[ServiceIdentity], nodes: &[NodeIdentity]) -> usize {
 
 /// Whether a token is any business of other datacenters.
 fn is_told(token: &Token) -> bool {
-    !token.is_local || planted::is(planted::Bug::LocalTokenTold)
+    !token.is_local
 }
 
 impl Record for Token {

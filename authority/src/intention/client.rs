@@ -4,10 +4,7 @@
 use std::fmt;
 
 use super::{Party, Source};
-use crate::{
-    planted::{self, Bug},
-    spiffe::{Name, SpiffeError, SpiffeId, SpiffePath, SpiffeUri, TrustDomain},
-};
+use crate::spiffe::{Name, SpiffeError, SpiffeId, SpiffePath, SpiffeUri, TrustDomain};
 
 /// The identity of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,11 +18,7 @@ pub enum ClientId {
 impl ClientId {
     /// Classifies an ID by comparing its trust domain with `ours`.
     pub fn new(id: SpiffeId, ours: &TrustDomain) -> Self {
-        if id.trust_domain == *ours || planted::is(Bug::TrustDomainIgnored) {
-            Self::Local(id)
-        } else {
-            Self::Foreign(SpiffeUri::from(&id))
-        }
+        if id.trust_domain == *ours { Self::Local(id) } else { Self::Foreign(SpiffeUri::from(&id)) }
     }
 
     /// Parses an ID. In our own trust domain, only the paths that carrack issues are valid.

@@ -12,7 +12,6 @@ use crate::{
     federation::Change,
     id::{Digest, FeatureLevel, KeyId, Serial},
     outcome::Rejection,
-    planted::{self, Bug},
     spiffe::Name,
     trust::Followed,
     x509::CertificateFacts,
@@ -116,7 +115,7 @@ impl State {
 
     /// The command that records what a reader says; `None`: it is recorded so already, or cannot be yet.
     pub fn news_of_reader(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
-        let may_be_written = self.supports(READERS) || planted::is(Bug::CommandBeforeItsLevel);
+        let may_be_written = self.supports(READERS);
         (may_be_written && self.level_of(&reader) != reads).then_some(Command::AnnounceReader { reader, reads })
     }
 

@@ -5,7 +5,6 @@ use crate::{
     compromise::CompromisedServer,
     id::{KeyId, NodeId, Revision},
     issuer::IssuerPhase,
-    planted::{self, Bug},
     root::{Ca, RootPhase},
     rotation::RotationCause,
     spiffe::Name,
@@ -79,7 +78,6 @@ pub fn respond(state: &State, server: &CompromisedServer) -> Response {
     }
     let mut exposed = state.roots(Ca::Mesh).bundle();
     exposed.retain(|root| state.is_exposed(root, &server.datacenter, server.node));
-    exposed.retain(|root| root.phase != RootPhase::Retired || !planted::is(Bug::RetiredRootsSpared));
     let (retired, others): (Vec<_>, Vec<_>) = exposed.into_iter().partition(|root| root.phase == RootPhase::Retired);
     if let Some(root) = retired.iter().find(|root| !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)) {
         return Response::Taint(root.made.id);

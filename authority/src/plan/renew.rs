@@ -7,7 +7,6 @@ use crate::{
     id::{FeatureLevel, KeyId, NodeId},
     issuer::{Issuer, IssuerPhase},
     member::Addresses,
-    planted::{self, Bug},
     root::{Ca, RootPhase},
     time::Timestamp,
     x509::validity::Validity,
@@ -91,15 +90,12 @@ fn own_issuer(
         return OwnIssuer::Wait { key: request.key };
     }
     let live = state.issuers().find(|issuer| {
-        let compared = if planted::is(Bug::RootComparedWithIssuer) { &issuer.id } else { &issuer.root };
-        issuer.node == node && compared == root && issuer.phase == IssuerPhase::Live && has_key(&issuer.id)
+        issuer.node == node && issuer.root == *root && issuer.phase == IssuerPhase::Live && has_key(&issuer.id)
     });
     match live {
         Some(issuer) => {
             let renew_at = issuer_renewed_at(issuer);
-            if planted::is(Bug::IssuerNeverRenewed) {
-                OwnIssuer::Good { issuer: issuer.id, renew_at: Timestamp(u64::MAX) }
-            } else if renew_at <= now || is_behind_its_root(state, issuer, now) {
+            if renew_at <= now || is_behind_its_root(state, issuer, now) {
                 OwnIssuer::Ask { root: *root }
             } else {
                 OwnIssuer::Good { issuer: issuer.id, renew_at }
@@ -117,7 +113,7 @@ fn is_behind_its_root(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
     let bounds = Validity { not_before: root.made.not_before, not_after: root.made.not_after };
     let (from, ttl) = state.clock().life_of_ca(now, state.ca_config().config.intermediate_ttl);
     let next = bounds.starting(from, ttl);
-    let helps = next.is_ok_and(|next| next.not_before <= clocks) || planted::is(Bug::IssuerAskedInVain);
+    let helps = next.is_ok_and(|next| next.not_before <= clocks);
     issuer.not_before > clocks && helps
 }
 

@@ -9,7 +9,6 @@ use crate::{
     id::{KeyId, NodeId, Revision},
     key::KeyKind,
     levels::CLOCKS,
-    planted::{self, Bug},
     root::{Ca, Root, RootPhase},
     rotation::{
         ACK_TIMEOUT, EXPIRY_PERCENT, HeardStanding, Rotation, RotationCause, RotationRequest, UNHEARD_AFTER, WantedRoot,
@@ -195,7 +194,7 @@ fn before_activation(
     absent: &BTreeSet<NodeId>,
     own_hint: Option<Duration>,
 ) -> Vec<Waits> {
-    let is_waived = rotation.is_forced || planted::is(Bug::ActivatedUnacknowledged);
+    let is_waived = rotation.is_forced;
     let mut here = lacks_here(state, root, absent);
     if is_waived {
         here.retain(|lacks| !matches!(lacks, LacksHere::Agents { .. }));
@@ -218,7 +217,7 @@ fn before_activation(
             waits.push(Waits::Decision);
         }
     }
-    if !rotation.is_forced && !planted::is(Bug::PartnerWaitSkipped) {
+    if !rotation.is_forced {
         let until = wait_ends_at(state, rotation, root, own_hint).filter(|until| now < *until);
         waits.extend(until.map(|until| Waits::Partners { until }));
     }
@@ -384,8 +383,7 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<Prune>, Option<Timestamp>) {
     }
     for root in state.roots(Ca::Mesh).bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
         let depends = state.depends_on(root, now);
-        let is_old = planted::is(Bug::PrunedByTimer) && root.phase_since.plus(Duration::from_secs(3600)) < now;
-        if depends.is_empty() || is_old {
+        if depends.is_empty() {
             prunes.push(Prune { root: root.made.id, expected: root.modified });
         }
         let ends = depends.iter().filter_map(|depends| match depends {

@@ -6,7 +6,6 @@ use crate::{
     State,
     id::NodeId,
     outside::{OutsideProvider, RequestedRoot},
-    planted::{self, Bug},
     root::{Ca, Root, SealedKey},
 };
 
@@ -73,5 +72,5 @@ pub fn plan(state: &State) -> Vec<Reseal> {
 
 /// Whether the server has a slot of everything that is sealed: only then may it become a voter.
 pub fn can_unseal_everything(state: &State, node: NodeId) -> bool {
-    planted::is(Bug::SlotForgotten) || sealed(state).all(|sealed| sealed.key().is_none_or(|key| key.has_slot(node)))
+    sealed(state).all(|sealed| sealed.key().is_none_or(|key| key.has_slot(node)))
 }

@@ -8,7 +8,6 @@ use crate::{
     State,
     id::{KeyId, NodeId, Revision},
     levels::SERVER_CA,
-    planted::{self, Bug},
     root::{Ca, RootPhase},
     rotation::EXPIRY_PERCENT,
     time::Timestamp,
@@ -53,8 +52,7 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
         let mut certificates = present.map(|member| member.certificate.as_ref());
         certificates.all(|certificate| certificate.is_some_and(|certificate| certificate.root != *root))
     };
-    let leaves = |phase: RootPhase| phase == RootPhase::Retired && !planted::is(Bug::FormerServerRootTrusted);
-    let mut retired = roots.bundle().into_iter().filter(|root| leaves(root.phase));
+    let mut retired = roots.bundle().into_iter().filter(|root| root.phase == RootPhase::Retired);
     if let Some(root) = retired.find(|root| is_left(&root.made.id)) {
         return Some(ServerCa::Prune { root: root.made.id, expected: root.modified });
     }

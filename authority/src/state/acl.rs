@@ -16,7 +16,6 @@ use crate::{
     id::Revision,
     levels::{RIGHTS, ROLES},
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     time::Timestamp,
 };
 
@@ -112,9 +111,6 @@ impl State {
         if accessor.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("token {accessor}") });
         }
-        if planted::is(Bug::DeletedTokenLives) {
-            return Ok(Outcome::Done);
-        }
         let found = self.acl.token(accessor, Timestamp::EPOCH);
         let (is_known, is_local) = (found.is_some(), found.is_some_and(|token| token.is_local));
         if !is_local {
@@ -149,9 +145,6 @@ impl State {
         policy.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
         if former.as_deref() == Some(&policy) {
             return Ok(Outcome::Done);
-        }
-        if planted::is(Bug::RejectedCommandWrites) {
-            self.acl.put_policy(Arc::new(Policy { modified: change.revision(), ..policy.clone() }));
         }
         check::unchanged(what(), expected, policy.modified)?;
         if former.is_none() {
@@ -207,14 +200,10 @@ impl State {
         else {
             return own;
         };
-        if of_namespace.deletion.is_some() && !planted::is(Bug::TokensOutliveNamespace) {
+        if of_namespace.deletion.is_some() {
             return Authorizer::default();
         }
         let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.acl.role(*id)).collect();
-        if planted::is(Bug::NamespaceDefaultsMerged) {
-            let policies: Vec<PolicyId> = token.policies.iter().chain(&record.policies).copied().collect();
-            return self.authorizer_of(&policies, &roles, &token.service_identities, &token.node_identities);
-        }
         own.with_defaults(self.authorizer_of(&record.policies, &roles, &[], &[]))
     }
 

@@ -5,7 +5,6 @@ use crate::{
     id::KeyId,
     levels::BANNED_ROOT_KEYS,
     outcome::Rejection,
-    planted::{self, Bug},
     root::{BANNED_ROOT_KEYS_MAX, NewRoot, ROOTS_MAX},
     x509::public_key::certified_key_id,
 };
@@ -39,7 +38,7 @@ impl State {
     /// Refuses a new root of the mesh CA whose key is banned.
     pub fn check_not_banned(&self, root: &NewRoot) -> Result<(), Rejection> {
         check::room("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
-        if self.is_root_key_banned(&key_of(root)) && !planted::is(Bug::BannedRootAccepted) {
+        if self.is_root_key_banned(&key_of(root)) {
             let reason = "its key belongs to a root that was revoked, tainted or compromised, and can never be used again; use a new key";
             return Err(check::invalid(format!("the root {}", root.id), reason));
         }

@@ -20,7 +20,6 @@ use crate::{
     member::ADDRESS_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
-    planted::{self, Bug},
     root::ROOTS_MAX,
     spiffe::Name,
     time::Timestamp,
@@ -98,7 +97,7 @@ impl State {
     /// Whether a token is not to be honoured, because it holds everywhere and this secondary has not heard for longer than
     /// `staleness_max` whether the primary still has it; `None`: however long that is.
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
-        let is_followed = self.primary.is_some() && !token.is_local && !planted::is(Bug::StaleTokenHonoured);
+        let is_followed = self.primary.is_some() && !token.is_local;
         is_followed && staleness_max.is_some_and(|most| now.since(self.progress(Table::Tokens).heard_at) > most)
     }
 

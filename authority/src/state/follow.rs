@@ -23,7 +23,6 @@ use crate::{
     id::KeyId,
     levels::{LOGINS, ROLES},
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     revocation::REASON_BYTES_MAX,
     root::{Ca, ROOTS_MAX, Root, RootPhase},
     rotation::HeardActivation,
@@ -145,7 +144,6 @@ impl State {
     pub(super) fn check_ca(&self, ca: &CaTable) -> Result<(), Rejection> {
         if let Some(cluster) = &self.cluster
             && cluster.trust_domain != ca.trust_domain
-            && !planted::is(Bug::OwnTrustDomain)
         {
             let reason = format!("this datacenter's is `{}`, and it never changes", cluster.trust_domain);
             return Err(check::invalid(format!("the primary's trust domain `{}`", ca.trust_domain), reason));
@@ -203,7 +201,7 @@ impl State {
         let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
         let is_other = self.mesh.active().is_some_and(|root| Some(root.made.id) != active);
-        is_news && is_other && !planted::is(Bug::ActivatedUnacknowledged)
+        is_news && is_other
     }
 
     fn follow_root(&mut self, change: &mut Change, heard: &Root) {
@@ -292,9 +290,6 @@ impl State {
     }
 
     fn follow_servers(&mut self, change: &mut Change, known: &[KnownDatacenter]) {
-        if planted::is(Bug::ServersNotFollowed) {
-            return;
-        }
         for KnownDatacenter { datacenter, servers } in known {
             let (name, found) = (&datacenter.name, self.servers_of.get(&datacenter.name));
             if found == servers.as_ref() || !self.datacenters.contains_key(name) {
@@ -354,9 +349,6 @@ impl State {
             let heard: BTreeSet<AccessorId> = put.iter().map(|token| token.accessor).collect();
             gone.extend(here.chain(hidden).filter(|id| !heard.contains(id)));
         }
-        if planted::is(Bug::DeletionNotFollowed) {
-            gone.clear();
-        }
         for id in gone {
             self.forget_global_token(change, id);
         }
@@ -370,7 +362,7 @@ impl State {
         if heard.expires_at.is_some_and(|end| end <= change.ended_by) {
             return self.forget_global_token(change, heard.accessor);
         }
-        if self.local_token_before(heard).is_some() && !planted::is(Bug::HiddenTokenHonoured) {
+        if self.local_token_before(heard).is_some() {
             self.forget_global_token(change, heard.accessor);
             let (created, modified) = (change.revision(), change.revision());
             self.hidden_tokens.insert(heard.accessor, Arc::new(Token { created, modified, ..heard.clone() }));

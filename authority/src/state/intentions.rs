@@ -12,7 +12,6 @@ use crate::{
     },
     levels::{FOREIGN_SOURCES, SOURCE_ORDER},
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     spiffe::Name,
 };
 
@@ -253,9 +252,6 @@ impl State {
         let key = WatchKey::intentions_of(destination);
         change.touch(WatchKey::Intentions);
         change.touch(key);
-        if planted::is(Bug::OneWakeUpForAll) {
-            change.touch(WatchKey::IntentionsOfAny);
-        }
         if self.intentions.has_destination(destination) {
             self.modified.insert(key, change.revision());
         } else if key != WatchKey::IntentionsOfAny {

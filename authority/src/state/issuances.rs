@@ -16,7 +16,6 @@ use crate::{
     levels::{PROXIES, SHARES, TRUST},
     login::KUBERNETES,
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     root::RootPhase,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::dns_name::{DnsName, LINKERD_SERVICE},
@@ -30,15 +29,13 @@ impl State {
         issuance: &Issuance,
         names: &BTreeSet<DnsName>,
     ) -> Result<Outcome, Rejection> {
-        if let Some(found) = self.issuances.find(&issuance.serial)
-            && !planted::is(Bug::RetryRecordsTwice)
-        {
+        if let Some(found) = self.issuances.find(&issuance.serial) {
             let is_duplicate = found.issuance.certificate == issuance.certificate;
             let taken = Rejection::SerialTaken { serial: issuance.serial };
             return if is_duplicate { Ok(Outcome::Recorded { sequence: found.sequence }) } else { Err(taken) };
         }
         self.check_deadline(change, issuance)?;
-        if self.is_halted() && !planted::is(Bug::HaltIgnored) {
+        if self.is_halted() {
             return Err(Rejection::Halted);
         }
         if self.clock.is_too_far_ahead() {
@@ -49,9 +46,7 @@ impl State {
         check_holder(proposer, &issuance.holder)?;
         self.check_issuer(proposer, issuance)?;
         self.check_dates(change, issuance)?;
-        if !planted::is(Bug::GrantNotCheckedAtCommit) {
-            self.check_grant(issuance)?;
-        }
+        self.check_grant(issuance)?;
         self.check_names_of_leaf(issuance, names)?;
         if self.supports(SHARES) {
             check_share(&issuance.grant, self.issuances.count_of_grant(&issuance.grant))?;
@@ -88,9 +83,6 @@ impl State {
         let root = self.mesh.find(&issuer.root).ok_or_else(|| refused("its root is not in the bundle"))?;
         if root.phase != RootPhase::Active {
             return Err(refused("its root is not the active one"));
-        }
-        if planted::is(Bug::LeafOutlivesIssuer) {
-            return Ok(());
         }
         if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.made.not_after) {
             return Err(dates(issuance, "they are outside of the issuer's or the root's"));
@@ -129,9 +121,7 @@ impl State {
             Identity::Spiffe(id) => id,
         };
         self.check_own_name(id)?;
-        if let SpiffePath::Service { service, .. } = &id.path
-            && !planted::is(Bug::TokensOutliveNamespace)
-        {
+        if let SpiffePath::Service { service, .. } = &id.path {
             self.check_namespace(service.namespace()).map_err(|rejection| refused(rejection.to_string()))?;
         }
         match &*issuance.grant {

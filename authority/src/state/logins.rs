@@ -16,7 +16,6 @@ use crate::{
         NAMESPACE_RULES_MAX, RULES_MAX, SELECTOR_BYTES_MAX,
     },
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     spiffe::Name,
     time::Timestamp,
 };
@@ -77,9 +76,6 @@ impl State {
         let rules: Vec<Uuid> = self.logins.rules_of(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.logins.rules.remove(&rule);
-        }
-        if planted::is(Bug::LoginOutlivesMethod) {
-            return Ok(Outcome::Done);
         }
         for accessor in self.acl.logins_of(name) {
             // Also one that seems to have ended: it counts again if the log's time is set back.

@@ -14,7 +14,6 @@ use crate::{
     },
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
-    planted::{self, Bug},
     root::RootPhase,
 };
 
@@ -94,7 +93,7 @@ impl State {
         self.check_new_server(server)?;
         let node = NodeId(self.next_node);
         let mut token = token.clone();
-        token.consumed = Some((server.public_key, node)).filter(|_| !planted::is(Bug::JoinTokenReusable));
+        token.consumed = Some((server.public_key, node));
         self.next_node += 1;
         self.join_tokens.insert(server.secret, token);
         self.members.insert(node, Arc::new(new_member(change, node, server)));
@@ -294,8 +293,7 @@ impl State {
 
     /// The slots that a sealed key must have, exactly: every recorded server's. A leaving server keeps its slot until it is removed.
     pub fn sealing_slots(&self) -> Vec<(NodeId, String)> {
-        let members = self.members.values().take(if planted::is(Bug::SlotForgotten) { 1 } else { usize::MAX });
-        members.map(|member| (member.node, member.sealing_recipient.clone())).collect()
+        self.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
     }
 }
 

@@ -14,7 +14,6 @@ use crate::{
     intention::{IntentionKey, Party},
     levels::{NAMESPACE_CLEANUP, NAMESPACES},
     outcome::{Rejection, WatchKey},
-    planted::{self, Bug},
     spiffe::{DEFAULT_NAMESPACE, Name},
     time::Timestamp,
 };
@@ -75,7 +74,7 @@ impl State {
             return wrong("it is in two namespaces".into());
         }
         let foreign = roles.iter().find(|role| role.namespace() != own.as_str());
-        if let Some(role) = foreign.filter(|_| !planted::is(Bug::NamespacesMerged)) {
+        if let Some(role) = foreign {
             return wrong(format!("the role `{}` is of another namespace than `{own}`", role.name));
         }
         self.check_links_within(own.as_str(), &token.policies, &token.service_identities)?;
@@ -92,9 +91,6 @@ impl State {
         policies: &[PolicyId],
         services: &[ServiceIdentity],
     ) -> Result<(), Rejection> {
-        if planted::is(Bug::NamespacesMerged) {
-            return Ok(());
-        }
         let wrong = |what: String| Err(check::invalid(what, format!("it is of another namespace than `{own}`")));
         let of_policy = |id: &PolicyId| self.acl().policy(*id).map_or(DEFAULT_NAMESPACE, |policy| policy.namespace());
         if let Some(foreign) = policies.iter().find(|id| of_policy(id) != own) {
@@ -216,10 +212,8 @@ impl State {
     /// With a namespace go its tokens, policies, roles and intentions.
     pub(super) fn empty_namespace(&mut self, change: &mut Change, record: &Role) -> Result<(), Rejection> {
         let name = record.namespace().to_owned();
-        if !planted::is(Bug::TokensOutliveNamespace) {
-            for accessor in self.tokens_in(record.id) {
-                self.delete_token(change, accessor)?;
-            }
+        for accessor in self.tokens_in(record.id) {
+            self.delete_token(change, accessor)?;
         }
         let (policies, roles) = self.acl().of_namespace(&name);
         for id in policies {

@@ -13,7 +13,6 @@ use crate::{
     levels::{FORGOTTEN_ACTIVATIONS, ROTATIONS},
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
-    planted::{self, Bug},
     revocation::REASON_BYTES_MAX,
     root::{Ca, ROOTS_MAX, Root, RootPhase},
     rotation::{CLOCK_SKEW, FORGOTTEN_MAX, Fence, HeardActivation, HeardStanding, RootStanding, Standing, TaintedRoot},
@@ -218,10 +217,7 @@ impl State {
             return vec![Depends::NotRetired];
         }
         let mut depends = Vec::new();
-        let mut own = self.root_standing(root, &[]);
-        if planted::is(Bug::DrainTakenForEnd) && own.current == 0 {
-            (own.unexpired, own.last_not_after) = (0, Timestamp::EPOCH);
-        }
+        let own = self.root_standing(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
         if own.unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
             depends.push(Depends::Leaves { datacenter: None, unexpired: own.unexpired, until });
@@ -242,9 +238,6 @@ impl State {
             let (datacenter, unexpired) = (Some(name.clone()), left.unexpired);
             return (is_left && until >= now).then_some(Depends::Leaves { datacenter, unexpired, until });
         }
-        if planted::is(Bug::PrunedWithoutFence) {
-            return None;
-        }
         let issuers = self.remote_issuers.values().filter(|it| it.datacenter == *name && it.root == *root);
         let until = issuers.map(|issuer| issuer.not_after).max()?.plus(CLOCK_SKEW);
         (until >= now).then(|| Depends::NoFence { datacenter: name.clone(), until })
@@ -259,7 +252,7 @@ impl State {
         self.only_in_primary("the mesh CA's roots")?;
         let root = self.found_root(Ca::Mesh, id)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
-        if !self.depends_on(&root, change.now).is_empty() && !planted::is(Bug::PrunedByTimer) {
+        if !self.depends_on(&root, change.now).is_empty() {
             let reason = "something depends on it (`carrack ca status` says what)".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }

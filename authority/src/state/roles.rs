@@ -14,7 +14,6 @@ use crate::{
     id::Revision,
     levels::ROLES,
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
 };
 
 impl State {
@@ -83,9 +82,6 @@ impl State {
 
     pub(super) fn delete_role(&mut self, change: &mut Change, id: RoleId) -> Result<Outcome, Rejection> {
         self.only_in_primary("a role")?;
-        if planted::is(Bug::DeletedRoleLives) {
-            return Ok(Outcome::Done);
-        }
         self.acl.role(id).map_or(Ok(()), |role| self.check_free(role, change.now))?;
         if let Some(gone) = self.acl.delete_role(id) {
             change.unmake(id.0, gone.modified);

@@ -9,7 +9,6 @@ use crate::{
     key::CERTIFICATE_BYTES_MAX,
     levels::{CLOCKS, OUTSIDE_ROOTS, RIGHTS, ROTATIONS},
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     root::{Bridge, Ca, NewRoot, PROVIDER_BYTES_MAX, Root, RootPhase},
     rotation::{
         ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, Rotation, RotationCause, RotationControl, RotationEnd,
@@ -45,7 +44,7 @@ impl State {
     /// What stands in the way of a new rotation, whatever it leads to.
     pub fn check_may_rotate(&self) -> Result<(), Rejection> {
         self.only_in_primary("the root")?;
-        if let Some(rotation) = self.rotation.as_ref().filter(|_| !planted::is(Bug::SecondRotationAccepted)) {
+        if let Some(rotation) = &self.rotation {
             let (id, began_at) = (rotation.id, rotation.began_at);
             let what = format!(
                 "the rotation {id}, which began at {began_at} (`carrack ca status` shows it, `carrack ca rollback {id}` ends it),"
@@ -171,7 +170,7 @@ impl State {
         }
         // One that ended earlier would cut off whoever still knows the former root alone.
         let covered = change.now.plus(self.config.config.leaf_ttl).min(former.made.not_after).min(root.made.not_after);
-        if not_after < covered && !planted::is(Bug::BridgeTooShort) {
+        if not_after < covered {
             return refused("the bridge ends before the leaves that it is for");
         }
         self.put_root(change, Ca::Mesh, Root { bridge: Some(bridge.clone()), ..Root::clone(&root) });
@@ -260,9 +259,6 @@ impl State {
     /// Takes a rotation back. `seen`: the rotation that the operator saw, under way or the last one.
     pub(super) fn roll_back(&mut self, change: &mut Change, seen: Revision) -> Result<Outcome, Rejection> {
         self.only_in_primary("the root")?;
-        let latest = self.rotation.as_ref().map(|rotation| rotation.id);
-        let latest = latest.or(self.last_rotation.as_ref().map(|last| last.rotation.id));
-        let seen = latest.filter(|_| planted::is(Bug::RollBackUndone)).unwrap_or(seen);
         let Some(rotation) = self.rotation.clone() else {
             let last = self.last_rotation.clone().filter(|last| last.rotation.id == seen);
             if last.is_none() && self.was_taken_back(seen) {

@@ -10,7 +10,6 @@ use crate::{
     issuance::Issuance,
     levels::SERVICE_NAMES,
     outcome::{Outcome, Rejection, WatchKey},
-    planted::{self, Bug},
     service_names::{NAMED_SERVICES_MAX, NAMES_MAX, NamedKey, NamedServices, RELEASED_MAX, ServiceNames},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
@@ -61,9 +60,7 @@ impl State {
             check::room("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
         }
         for name in new {
-            if let Some(owner) = self.named_services.owner(name).cloned()
-                && !planted::is(Bug::NameInTwoServices)
-            {
+            if let Some(owner) = self.named_services.owner(name).cloned() {
                 let left = owner.names.iter().filter(|other| *other != name).cloned().collect();
                 self.write_names(change, &owner.service, left);
             }
@@ -84,8 +81,7 @@ impl State {
         if name.clone().into_linkerd().is_ok() {
             return refused("it has the form of a Linkerd proxy's identity".into());
         }
-        let owner = self.named_services.owner(name).filter(|_| !planted::is(Bug::NameInTwoServices));
-        if let Some(owner) = owner {
+        if let Some(owner) = self.named_services.owner(name) {
             return match takes_over {
                 true if owner.modified == change.revision() => {
                     Err(change.written_here(format!("the DNS names of the service `{}`", owner.service)))
@@ -98,7 +94,7 @@ impl State {
             };
         }
         let former = self.named_services.former_owner(name, service, change.ended_by);
-        match former.filter(|_| !takes_over && !planted::is(Bug::ReleasedNameGiven)) {
+        match former.filter(|_| !takes_over) {
             Some((former, until)) => refused(format!(
                 "leaves of the service `{}` may have it until {until}; `--take-over` gives it to `{service}` before",
                 former.service
@@ -185,7 +181,7 @@ impl State {
         };
         let own = service.and_then(|service| self.named_services.of(service)).map(|record| &record.names);
         let foreign = names.iter().find(|name| !own.is_some_and(|own| own.contains(*name)));
-        let Some(name) = foreign.filter(|_| !planted::is(Bug::NamesNotChecked)) else { return Ok(()) };
+        let Some(name) = foreign else { return Ok(()) };
         Err(match service {
             Some(service) => format!(
                 "the DNS name `{name}` is not the service `{service}`'s; `carrack service names {service} --dns {name}` gives it, if no other \

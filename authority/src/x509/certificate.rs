@@ -16,7 +16,6 @@ use super::{
 use crate::{
     id::{KeyId, Serial},
     key::Signer,
-    planted::{self, Bug},
     spiffe::{Name, TrustDomain},
     time::Timestamp,
 };
@@ -84,7 +83,7 @@ pub fn make_root_as(
 ) -> Result<SignedCertificate, IssueError> {
     let RootProfile { trust_domain, serial, now, ttl } = *profile;
     let name = ca_name("carrack root", "", &signer.public_key().id, trust_domain.as_str());
-    let template = ca_template(name, trust_domain, planted::is(Bug::RootPathLength).then_some(1))?;
+    let template = ca_template(name, trust_domain, None)?;
     sign_root_as(template, signer, key_id, serial, Validity::UNBOUNDED.starting(now, ttl)?)
 }
 
@@ -150,9 +149,8 @@ pub(crate) fn bridge_dates(old_root: &CertificateFacts, profile: &BridgeProfile<
     expect_room_below(old_root, old_root.key_id.unwrap_or(old_root.public_key.id), BRIDGE_PATH_LENGTH)?;
     let dates_of = |root: &CertificateFacts| Validity { not_before: root.not_before, not_after: root.not_after };
     let bounds = dates_of(old_root).within(dates_of(new_root));
-    let life = if planted::is(Bug::BridgeTooShort) { Duration::from_secs(3600) } else { Duration::MAX };
     // It is valid as early as the new root: a slow provider may sign the bridge after the first issuers.
-    Ok(Validity { not_before: bounds.not_before, ..bounds.starting(now, life)? })
+    Ok(Validity { not_before: bounds.not_before, ..bounds.starting(now, Duration::MAX)? })
 }
 
 /// Signs a self-signed twin of a company's intermediate CA, with its name, key, dates and limits. OpenSSL, and so Python and Node, accepts only

@@ -14,12 +14,11 @@ use super::{
     extension::{KeyUsages, Purpose},
     facts::{CertificateError, CertificateFacts},
     server::ServerId,
-    signature,
 };
 use crate::{
     id::KeyId,
     key::{Der, PublicKey},
-    planted,
+    parameters::Parameters,
     spiffe::{SpiffeError, SpiffeId, TrustDomain},
     time::Timestamp,
 };
@@ -185,7 +184,7 @@ pub(super) fn verify_with_profile(
         Usage::Client => KeyUsage::client_auth(),
         Usage::Server => KeyUsage::server_auth(),
     };
-    let algorithms = planted::verifiers(signature::ALL);
+    let algorithms = Parameters::current().signature_verifiers;
     let verified = end_entity.verify_for_usage(algorithms, &anchors, &intermediates, time, purpose, None, Some(&check));
     match verified {
         Ok(_) => Ok(facts),

@@ -16,7 +16,6 @@ use super::{
 use crate::{
     given::Given,
     key::{Der, PublicKey, Signer},
-    planted::{self, Bug},
     spiffe::{Identity, SpiffeError, SpiffeId, TrustDomain},
 };
 
@@ -268,10 +267,7 @@ fn from_pem(text: &str) -> Result<crate::key::Der, PemError> {
 }
 
 fn leaf_names(extensions: &Extensions) -> Result<(Identity, BTreeSet<DnsName>), CsrError> {
-    let mut names = extensions.names.as_deref().unwrap_or_default();
-    if planted::is(Bug::SecondUriIgnored) {
-        names = &names[..names.len().min(1)];
-    }
+    let names = extensions.names.as_deref().unwrap_or_default();
     if let [AlternativeName::Dns(name)] = names {
         let name: DnsName = name.parse()?;
         let proxy = name.clone().into_linkerd().map_err(|_| CsrError::UriMissing { name })?;
@@ -373,9 +369,7 @@ impl<'a> Request<'a> {
 
     /// Checks the proof of possession; last, because it costs most.
     fn verify_signature(self) -> Result<PublicKey, CsrError> {
-        if !planted::is(Bug::RequestSignatureIgnored) {
-            signature::verify(&self.public_key, self.algorithm, self.info, self.signature)?;
-        }
+        signature::verify(&self.public_key, self.algorithm, self.info, self.signature)?;
         Ok(self.public_key)
     }
 }

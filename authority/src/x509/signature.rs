@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     key::{KeyKind, PublicKey},
-    planted,
+    parameters::Parameters,
 };
 
 /// Why a signature is not accepted.
@@ -80,7 +80,7 @@ pub(crate) fn verify(
     message: &[u8],
     signature: &[u8],
 ) -> Result<(), SignatureError> {
-    let suited = planted::verifiers(ALL).iter().filter(|candidate| suits(**candidate, key.kind));
+    let suited = Parameters::current().signature_verifiers.iter().filter(|candidate| suits(**candidate, key.kind));
     let found = suited.into_iter().find(|candidate| candidate.signature_alg_id().as_ref() == algorithm);
     let Some(verifier) = found else {
         if algorithm.starts_with(RSA_PSS) && matches!(key.kind, KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096)

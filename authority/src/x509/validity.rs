@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 pub use crate::issuance::BACKDATING;
-use crate::{
-    planted::{self, Bug},
-    time::Timestamp,
-};
+use crate::time::Timestamp;
 
 /// The last second that X.509 can express (RFC 5280 section 4.1.2.5): 9999-12-31T23:59:59Z.
 const END_OF_TIME: Timestamp = Timestamp::from_seconds(253_402_300_799);
@@ -70,8 +67,7 @@ impl Validity {
             not_before: from.floor_to_second(),
             not_after: now.floor_to_second().plus(Duration::from_secs(ttl.as_secs())),
         };
-        let is_unbounded = planted::is(Bug::LeafOutlivesIssuer);
-        let dates = if is_unbounded { asked } else { asked.within(self) };
+        let dates = asked.within(self);
         if dates.not_after <= now || dates.not_after <= dates.not_before {
             return Err(NoTimeLeft { now, ends_at: dates.not_after });
         }

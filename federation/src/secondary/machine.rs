@@ -13,7 +13,6 @@ use carrack_authority::{
     issuer::SignedIssuer,
     key::Der,
     plan::sign::{SignIssuer, requested_issuers},
-    planted::{self, Bug},
     root::Ca,
     rotation::{STANDING_TOLD_EVERY, Standing},
     time::Timestamp,
@@ -265,7 +264,7 @@ impl Machine {
         let activation = state.roots(Ca::Mesh).activation();
         let before = std::mem::replace(&mut self.activation, activation);
         // The first one comes with the roots.
-        if before == activation || before == 0 || planted::is(Bug::RootsNotReadAnew) {
+        if before == activation || before == 0 {
             return None;
         }
         let stream = self.streams.get_mut(&Table::Ca)?;
@@ -433,7 +432,6 @@ impl Machine {
         });
         match verified {
             Ok(signed) => Some(Action::Record(node, Command::RecordIssuer(signed))),
-            Err(_) if planted::is(Bug::RefusalTakenForSuccess) => None,
             Err(reason) => {
                 self.not_signed(now, node, reason);
                 None

@@ -1,12 +1,6 @@
 //! Who a starting server is: its data directory knows, or it creates a datacenter, or joins one.
 
-use carrack_authority::{
-    State,
-    federation::Datacenter,
-    id::StoreId,
-    planted::{self, Bug},
-    spiffe::TrustDomain,
-};
+use carrack_authority::{State, federation::Datacenter, id::StoreId, spiffe::TrustDomain};
 use carrack_host::{
     config::{Config, configured_first},
     data_directory::{Contents, DataDirectory, NodeIdentity},
@@ -121,7 +115,6 @@ impl Parts {
             return Err(StartError::NoRecoveryChoice);
         }
         let cluster = self.random_uuid();
-        let primary = primary.filter(|_| !planted::is(Bug::OwnTrustDomain));
         let trust_domain = match primary.or(self.config.trust_domain.as_ref()) {
             Some(trust_domain) => trust_domain.clone(),
             None => format!("{cluster}.carrack").parse().expect("a UUID in lower case and a suffix are a trust domain"),

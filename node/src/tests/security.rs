@@ -159,10 +159,10 @@ async fn no_answer_holds_a_secret_or_a_key_except_the_one_that_made_it() {
     let key = leaf["PrivateKeyPEM"].as_str().unwrap().lines().nth(1).unwrap().to_owned();
     let digest = secret_digest(&Uuid::try_parse(&secret).unwrap()).to_string();
     let assert_clean = |what: &str, answered: &Answered| {
-        for planted in [&secret, &datacenter.management, &key, &digest] {
-            assert!(!answered.text.contains(planted.as_str()), "{what}: {}", answered.text);
+        for canary in [&secret, &datacenter.management, &key, &digest] {
+            assert!(!answered.text.contains(canary.as_str()), "{what}: {}", answered.text);
             let headers = format!("{:?}", answered.headers);
-            assert!(!headers.contains(planted.as_str()), "{what}: {headers}");
+            assert!(!headers.contains(canary.as_str()), "{what}: {headers}");
         }
         assert!(!answered.text.contains("PRIVATE KEY"), "{what}: {}", answered.text);
     };

@@ -2,10 +2,7 @@
 //! The checksum covers the header before it and the payload; the payload is bincode with fixed-width integers.
 
 use bincode::Options;
-use carrack_authority::{
-    id::FeatureLevel,
-    planted::{self, Bound},
-};
+use carrack_authority::{id::FeatureLevel, parameters::Parameters};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The bytes before the payload.
@@ -13,7 +10,7 @@ pub const HEADER_BYTES: usize = 14;
 
 /// The largest payload: far above any entry or snapshot chunk that is written, so that a damaged length never makes us allocate
 /// more than this.
-pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
+pub const PAYLOAD_BYTES_MAX: usize = Parameters::DEFAULT.envelope_payload_bytes;
 
 /// "ck", the first two bytes of every envelope.
 const MAGIC: u16 = u16::from_le_bytes(*b"ck");
@@ -274,7 +271,7 @@ fn checksum(header: &[u8], payload: &[u8]) -> u32 {
 }
 
 fn options() -> impl Options {
-    let limit = planted::bound(Bound::PayloadBytes, PAYLOAD_BYTES_MAX);
+    let limit = Parameters::current().envelope_payload_bytes;
     bincode::DefaultOptions::new().with_fixint_encoding().with_limit(limit as u64).reject_trailing_bytes()
 }
 

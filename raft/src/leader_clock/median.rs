@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{
-    id::NodeId,
-    planted::{self, Bug},
-    time::Timestamp,
-};
+use carrack_authority::{id::NodeId, time::Timestamp};
 
 use super::AGREEMENT;
 
@@ -55,9 +51,6 @@ impl Readings {
         }
         let mut clocks: Vec<Timestamp> = self.answers.iter().map(|(_, clock)| *clock).collect();
         clocks.sort();
-        if planted::is(Bug::LatestClockCounts) {
-            return clocks.last().copied();
-        }
         clocks.get((clocks.len() - 1) / 2).copied()
     }
 

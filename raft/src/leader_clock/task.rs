@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     command::{Entry, Proposal},
     id::NodeId,
-    planted::{self, Bug},
     time::Timestamp,
 };
 use carrack_proto::stored::{self, Kind, Schema};
@@ -98,9 +97,6 @@ impl ClockTask {
     /// The time now, when the clock showed `first` at `since`: at least that of the whole log. A server may have been elected, and may
     /// have taken its first stamp, before it had applied the end of its log; now it has.
     fn goes_on_from(&self, first: Timestamp, since: Instant) -> Timestamp {
-        if planted::is(Bug::ClockBehindLog) {
-            return first;
-        }
         first.plus(since.elapsed()).max(self.stamp_of_log())
     }
 

@@ -6,7 +6,6 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use carrack_authority::planted::{self, Bug};
 use carrack_proto::stored::{self, Kind, Schema};
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -166,11 +165,8 @@ impl Writer {
     async fn write(&mut self, group: &Group) -> Result<(), LogError> {
         self.engine.append(&group.entries)?;
         self.write_committed()?;
-        if !group.callbacks.is_empty() && !planted::is(Bug::AcknowledgedBeforeSync) {
-            let synced = self.engine.sync().await;
-            if !planted::is(Bug::FailedFlushIgnored) {
-                synced?;
-            }
+        if !group.callbacks.is_empty() {
+            self.engine.sync().await?;
         }
         Ok(())
     }

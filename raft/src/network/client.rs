@@ -11,10 +11,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{
-    id::NodeId,
-    planted::{self, Bug},
-};
+use carrack_authority::id::NodeId;
 use carrack_proto::{raft::Message, stored};
 use futures::{Stream, StreamExt, stream};
 use openraft::{
@@ -164,7 +161,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<StreamAppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -178,9 +175,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let messages = requests.map(move |request| spoken(&published).encode(&request));
             let messages = messages.take_while(is_ok).filter_map(ok);
             // Opening a replication stream includes the handshake. openraft applies its own, shorter timeout to a heartbeat.
-            let is_mutant = planted::is(Bug::RpcTimeoutFromHeartbeat);
-            let open_timeout = if is_mutant { option.soft_ttl() } else { self.connect_timeout };
-            let answers = timeout(open_timeout, self.client.stream_append(messages)).await;
+            let answers = timeout(self.connect_timeout, self.client.stream_append(messages)).await;
             let answers = answers.map_err(unreachable)?.map_err(unreachable)?;
             let shown = start_of(&answers);
             self.starts.meet(self.node, shown, None).await.map_err(unreachable)?;

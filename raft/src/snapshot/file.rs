@@ -5,7 +5,6 @@ use std::io::Write;
 
 use carrack_authority::{
     id::FeatureLevel,
-    planted::{self, Bug},
     state::{BadRecords, State, StateRecord},
 };
 use carrack_proto::stored::{
@@ -147,7 +146,7 @@ impl Writer {
         let (mut together, mut bytes) = (Vec::with_capacity(RECORDS_PER_ENVELOPE), 0);
         for record in state.to_records() {
             let length = stored::encoded_length(&record)?;
-            let is_large = bytes + length > RECORDS_BYTES_PER_ENVELOPE && !planted::is(Bug::EnvelopeClosedByCount);
+            let is_large = bytes + length > RECORDS_BYTES_PER_ENVELOPE;
             let is_full = together.len() >= RECORDS_PER_ENVELOPE || is_large;
             if is_full && !together.is_empty() {
                 self.put_records(&together, level)?;

@@ -3,7 +3,6 @@
 
 use std::str::FromStr;
 
-use carrack_authority::planted::{self, Bug};
 use carrack_proto::stored::v1::{KnownStart, ServerStart};
 
 /// What a server says of itself.
@@ -21,9 +20,6 @@ impl Shown {
     /// Whether whoever shows this has forgotten what was known of the server before: it was started from an older copy, or there are two
     /// of it.
     pub(super) fn forgets(&self, known: &KnownStart) -> bool {
-        if planted::is(Bug::OldCopyAccepted) {
-            return false;
-        }
         match self.start.number.cmp(&known.start.number) {
             std::cmp::Ordering::Less => true,
             std::cmp::Ordering::Equal => self.start.id != known.start.id,

@@ -35,7 +35,7 @@ enum Command {
     Shrink(Shrink),
     /// Write a world to a file, so that it stays the same when the code changes that draws it
     Save(Save),
-    /// Show within how many seeds each planted bug is caught
+    /// Build a copy of the source with the mutants in simulation/mutants, and check that each is caught
     Mutants(Mutants),
     /// Run one seed here and print its report as JSON: what the other commands start
     #[command(hide = true)]

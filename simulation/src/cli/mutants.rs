@@ -1,119 +1,124 @@
-//! `mutants`: the simulator tested by bugs on purpose. One that it does not find is a defect of the simulator.
+//! `mutants`: tests the simulator with deliberate bugs. A mutant that no seed catches shows a gap in the invariants or the workloads.
 
-use std::{num::NonZeroUsize, path::PathBuf, thread::available_parallelism};
+mod build;
+mod catalog;
 
-use anyhow::Context;
-use carrack_authority::planted::Bug;
+use std::{fs, iter, num::NonZeroUsize, path::Path, pin::pin, thread::available_parallelism};
+
+use anyhow::{Context, ensure};
 use clap::Args;
 use futures::StreamExt;
 
+pub(super) use self::build::MutatedBuild;
+use self::catalog::Mutant;
 use super::{
-    one::{One, bug},
+    one::One,
     progress::{bar, say},
-    runner::{self, Ran},
+    runner,
 };
 
-/// Which bugs.
 #[derive(Debug, Args)]
 pub(super) struct Mutants {
-    /// Only this bug
-    #[arg(long, value_name = "NAME", value_parser = bug)]
-    only: Option<Bug>,
-    /// A bug that this many seeds do not catch is not caught
+    /// Run only this mutant; can be repeated
+    #[arg(long, value_name = "NAME")]
+    only: Vec<String>,
+    /// The number of seeds to try if a mutant's recorded seed does not catch it
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// The first seed; without it 1, or the seed that found a bug which hardly any other seed meets
-    #[arg(long)]
-    from: Option<u64>,
-    /// Seeds at once; without it as many as there are cores
+    /// The first of those seeds
+    #[arg(long, default_value_t = 1)]
+    from: u64,
+    /// Seeds to run at once; by default, one for each core
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Write the table to this file, as Markdown
-    #[arg(long, value_name = "FILE")]
-    write: Option<PathBuf>,
-}
-
-/// What came of one bug.
-struct Caught {
-    bug: Bug,
-    /// The first seed that catches it, how many came before it, and what does not hold then.
-    by: Option<(u64, u64, String)>,
+    /// Record the seeds and invariants that caught the mutants, and regenerate the table
+    #[arg(long)]
+    update: bool,
 }
 
 impl Mutants {
     pub(super) fn run(&self) -> anyhow::Result<bool> {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the simulator is not in a workspace")?;
+        let mutants = catalog::load(root)?;
+        for name in &self.only {
+            let exists = mutants.iter().any(|mutant| mutant.name == *name);
+            ensure!(exists, "no mutant is named `{name}`; they are the files in {}", catalog::DIRECTORY);
+        }
+        let build = MutatedBuild::new(root, &mutants)?;
+        let chosen: Vec<&Mutant> =
+            mutants.iter().filter(|mutant| self.only.is_empty() || self.only.contains(&mutant.name)).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(self.run_bugs())
-    }
-
-    async fn run_bugs(&self) -> anyhow::Result<bool> {
-        let bugs: Vec<Bug> =
-            Bug::ALL.iter().filter(|bug| self.only.is_none_or(|only| only == **bug)).copied().collect();
-        let bar = bar(Some(bugs.len() as u64));
-        let mut all = Vec::new();
-        for bug in bugs {
-            bar.set_message(bug.name());
-            let caught = self.hunt(bug).await?;
-            bar.suspend(|| say(&line(&caught)));
-            all.push(caught);
+        let (bar, mut caught) = (bar(Some(chosen.len() as u64)), 0);
+        for &mutant in &chosen {
+            bar.set_message(mutant.name.clone());
+            let found = runtime.block_on(self.find_seed(&build, mutant))?;
+            bar.suspend(|| say(&describe(mutant, found.as_ref())));
+            if let Some(found) = found {
+                caught += 1;
+                if self.update {
+                    record(root, mutant, &found)?;
+                }
+            }
             bar.inc(1);
         }
         bar.finish_and_clear();
-        if let Some(path) = &self.write {
-            std::fs::write(path, table(&all)).with_context(|| format!("cannot write {}", path.display()))?;
+        if self.update {
+            let table = catalog::table(&catalog::load(root)?);
+            fs::write(root.join(catalog::TABLE), table).with_context(|| format!("cannot write {}", catalog::TABLE))?;
         }
-        Ok(all.iter().all(|caught| caught.by.is_some()))
+        say(&format!("{caught} of {} mutants were caught", chosen.len()));
+        say(&format!("to replay one: {}=NAME {} replay SEED", catalog::VARIABLE, build.program.display()));
+        Ok(caught == chosen.len())
     }
 
-    async fn hunt(&self, bug: Bug) -> anyhow::Result<Caught> {
+    /// The first seed that fails with the mutant and passes without it. The recorded seed is tried first.
+    async fn find_seed(&self, build: &MutatedBuild, mutant: &Mutant) -> anyhow::Result<Option<Catch>> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
-        let from = self.from.unwrap_or(first_seed(bug));
-        let worlds = (from..from.saturating_add(self.seeds)).map(|seed| One { plant: Some(bug), ..One::of(seed) });
-        let mut results = std::pin::pin!(runner::run_in_order(worlds, jobs));
-        let mut first: Option<Ran> = None;
-        while let Some(ran) = results.next().await {
-            let ran = ran?;
-            // A process that ended on its own says nothing of what does not hold.
-            if ran.violation().is_some_and(|violation| violation.invariant != runner::PROCESS) {
-                first = Some(ran);
-                break;
+        let others = (self.from..self.from.saturating_add(self.seeds)).filter(|seed| *seed != mutant.seed);
+        let seeds = iter::once(mutant.seed).chain(others);
+        let worlds = seeds.map(|seed| One { build: Some(build.with_active(mutant)), ..One::of(seed) });
+        let mut results = pin!(runner::run_in_order(worlds, jobs));
+        let found = loop {
+            let Some(ran) = results.next().await.transpose()? else { return Ok(None) };
+            // A process that exited without a report names no invariant.
+            if let Some(violation) = ran.violation().filter(|violation| violation.invariant != runner::PROCESS) {
+                break Catch { seed: ran.one.seed, invariant: violation.invariant.clone() };
             }
-        }
-        let by = first.and_then(|ran| {
-            let violation = ran.violation()?;
-            Some((ran.one.seed, ran.one.seed - from + 1, violation.invariant.clone()))
-        });
-        Ok(Caught { bug, by })
-    }
-}
-
-const fn first_seed(bug: Bug) -> u64 {
-    match bug {
-        // None of the first 500 has a roll back just while a secondary follows the activation.
-        Bug::RootsNotReadAnew => 207_744_671_875_325,
-        _ => 1,
-    }
-}
-
-fn line(caught: &Caught) -> String {
-    match &caught.by {
-        Some((seed, count, invariant)) => {
-            format!("{}: caught by seed {seed}, number {count}: {invariant}", caught.bug.name())
-        }
-        None => format!("{}: NOT CAUGHT", caught.bug.name()),
-    }
-}
-
-fn table(all: &[Caught]) -> String {
-    let mut text = String::from(
-        "# Planted bugs\n\nWithin how many seeds the simulator catches each bug on purpose (`authority/src/planted.rs`), and what does not hold then.\nWritten by `cargo simulate mutants --write simulation/mutants.md`.\n\n| bug | seeds | what does not hold |\n|---|---|---|\n",
-    );
-    for caught in all {
-        let (seeds, invariant) = match &caught.by {
-            Some((_, count, invariant)) => (count.to_string(), invariant.as_str()),
-            None => ("not caught".to_owned(), ""),
         };
-        text.push_str(&format!("| {} | {seeds} | {invariant} |\n", caught.bug.name()));
+        let control = runner::run_one(One { build: Some(build.clone()), ..One::of(found.seed) }).await?;
+        ensure!(
+            control.report.is_some_and(|report| report.violations.is_empty()),
+            "seed {} does not pass with all mutants inactive. If it passes in `cargo simulate replay`, an edit changes behavior \
+             without its switch",
+            found.seed
+        );
+        Ok(Some(found))
     }
-    text
+}
+
+/// A seed that catches a mutant.
+struct Catch {
+    seed: u64,
+    invariant: String,
+}
+
+fn describe(mutant: &Mutant, found: Option<&Catch>) -> String {
+    let Some(Catch { seed, invariant }) = found else { return format!("{}: NOT CAUGHT", mutant.name) };
+    let line = format!("{}: caught by {invariant} with seed {seed}", mutant.name);
+    if (*seed, invariant) == (mutant.seed, &mutant.invariant) {
+        line
+    } else {
+        format!("{line} (recorded: {} with seed {})", mutant.invariant, mutant.seed)
+    }
+}
+
+/// Replaces the two lines in the mutant's file, and keeps its comments and layout.
+fn record(root: &Path, mutant: &Mutant, found: &Catch) -> anyhow::Result<()> {
+    let path = root.join(catalog::DIRECTORY).join(format!("{}.toml", mutant.name));
+    let mut lines: Vec<String> = fs::read_to_string(&path)?.lines().map(str::to_owned).collect();
+    for (key, value) in [("invariant", format!("{:?}", found.invariant)), ("seed", found.seed.to_string())] {
+        let line = lines.iter_mut().find(|line| line.split('=').next().is_some_and(|start| start.trim() == key));
+        *line.with_context(|| format!("{} has no line `{key} = ...`", path.display()))? = format!("{key} = {value}");
+    }
+    fs::write(&path, lines.join("\n") + "\n").with_context(|| format!("cannot write {}", path.display()))
 }

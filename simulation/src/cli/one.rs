@@ -3,14 +3,13 @@
 use std::path::Path;
 
 use anyhow::Context;
-use carrack_authority::planted::{Bug, arm};
 use carrack_host::{
     config::{LogFormat, LogSettings},
     telemetry::logs,
 };
 use clap::{Args, builder::ArgPredicate};
 
-use super::{Numbers, describe, progress::say, saved::SavedWorld};
+use super::{Numbers, describe, mutants::MutatedBuild, progress::say, saved::SavedWorld};
 use crate::{
     scenario::Scenario,
     trace::Keep,
@@ -32,25 +31,15 @@ pub(super) struct One {
     /// Only these faults of its plan, by number; an empty list: none
     #[arg(long, value_name = "NUMBERS")]
     pub(super) only: Option<Numbers>,
-    /// With this bug, by its name in the table of `mutants`
-    #[arg(long, value_name = "NAME", value_parser = bug)]
-    pub(super) plant: Option<Bug>,
-}
-
-pub(super) fn bug(name: &str) -> Result<Bug, String> {
-    let found = Bug::ALL.iter().find(|bug| bug.name() == name).copied();
-    found.ok_or_else(|| {
-        format!(
-            "no bug has this name; there are {}",
-            Bug::ALL.iter().map(|bug| bug.name()).collect::<Vec<_>>().join(", ")
-        )
-    })
+    /// The build that runs the world in a child process; `None` is this program.
+    #[arg(skip)]
+    pub(super) build: Option<MutatedBuild>,
 }
 
 impl One {
     /// The world of a seed, whole.
     pub(super) fn of(seed: u64) -> Self {
-        Self { seed, file: None, year: None, only: None, plant: None }
+        Self { seed, file: None, year: None, only: None, build: None }
     }
 
     /// The world of a file.
@@ -70,24 +59,15 @@ impl One {
         scenario
     }
 
-    /// Builds the world, with its bug.
-    fn build(&self, keep: Keep) -> World {
-        if let Some(bug) = self.plant {
-            arm(bug);
-        }
-        World::build(self.scenario(), keep)
-    }
-
     /// The arguments that mean the same world.
     pub(super) fn arguments(&self) -> Vec<String> {
         let year = self.year.iter().flat_map(|hundredths| ["--year".to_owned(), hundredths.to_string()]);
         let only = self.only.iter().flat_map(|only| ["--only".to_owned(), only.to_string()]);
-        let plant = self.plant.iter().flat_map(|bug| ["--plant".to_owned(), bug.name().to_owned()]);
         let which = match &self.file {
             Some(file) => vec!["--file".to_owned(), file.path().display().to_string()],
             None => vec![self.seed.to_string()],
         };
-        which.into_iter().chain(year).chain(only).chain(plant).collect()
+        which.into_iter().chain(year).chain(only).collect()
     }
 }
 
@@ -100,7 +80,7 @@ pub(super) fn report(one: &One, until_input_ends: bool) -> anyhow::Result<bool> 
             std::process::exit(3);
         });
     }
-    let report = quietly(|| one.build(Keep::Last).run());
+    let report = quietly(|| World::build(one.scenario(), Keep::Last).run());
     println(&serde_json::to_string(&report)?);
     Ok(report.violations.is_empty())
 }
@@ -111,7 +91,7 @@ pub(super) fn replay(one: &One, is_traced: bool, html: Option<&Path>, filter: Op
         logs::init(&LogSettings { format: LogFormat::Pretty, level: filter.to_owned() }, None)?;
     }
     let keep = if is_traced || html.is_some() { Keep::All } else { Keep::Last };
-    let world = one.build(keep);
+    let world = World::build(one.scenario(), keep);
     let shared = world.shared();
     let report = quietly(|| world.run());
     if is_traced {

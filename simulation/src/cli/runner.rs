@@ -43,7 +43,10 @@ pub(super) fn run_in_order(worlds: impl Iterator<Item = One>, jobs: usize) -> im
 
 /// Runs one world in a process of its own, which ends when this one does: it reads the other end of its standard input.
 pub(super) async fn run_one(one: One) -> anyhow::Result<Ran> {
-    let mut command = Command::new(own_program()?);
+    let mut command = match &one.build {
+        Some(build) => build.command(),
+        None => Command::new(own_program()?),
+    };
     command.args(["one", "--until-input-ends"]).args(one.arguments()).kill_on_drop(true);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     // Held until the process has ended; it would be closed before.

@@ -9,7 +9,7 @@ use std::{
 
 use carrack_authority::{
     key::{KeyKind, PublicKey},
-    planted::{self, Verifiers},
+    parameters::Verifiers,
     x509::signature,
 };
 use rustls::{
@@ -27,9 +27,13 @@ thread_local! {
     static GOOD: RefCell<BTreeSet<[u8; 32]>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// Lets servers and agents of this process use these verifiers. It comes before their first use of TLS.
+/// Caching verifiers for the signatures of certificates and CSRs.
+pub(crate) fn for_certificates() -> Verifiers {
+    remembering(signature::ALL)
+}
+
+/// Makes TLS in this process use caching verifiers. It must be called before the first use of TLS.
 pub fn install() {
-    planted::verify_by(|| remembering(signature::ALL));
     if CryptoProvider::get_default().is_none() {
         CryptoProvider::clone(&provider()).install_default().expect("a process builds one world at a time");
     }

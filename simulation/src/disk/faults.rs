@@ -42,9 +42,9 @@ pub struct DiskFaults {
     pub slow_sync_time_max: Duration,
     /// The bytes that log and files have room for together; none for no bound.
     pub capacity_bytes: Option<u64>,
-    /// A planted bug: the log's sync reports success and makes nothing durable.
+    /// For tests of the simulated disk: the log's sync reports success and makes nothing durable.
     pub lies_about_sync: bool,
-    /// A planted bug: a file's replacement reports success and is not durable.
+    /// For tests of the simulated disk: a file's replacement reports success and is not durable.
     pub lies_about_files: bool,
 }
 

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{levels, planted};
+use carrack_authority::{levels, parameters::Parameters};
 use carrack_host::config::{self, Config, Layers, Purpose};
 use rand::RngExt;
 use tokio::time::Instant;
@@ -46,10 +46,10 @@ use crate::{
 /// The number of the primary among the datacenters of a world.
 pub const PRIMARY: usize = 0;
 /// After a long jump of the log's time nothing ends by it for so long: an hour would be longer than a world lasts.
-const SECONDS_OF_DOUBT: usize = 20;
+const CLOCK_JUMP_GRACE: Duration = Duration::from_secs(20);
 /// For so long an agent that has gone counts as live: every server that was started again waits for it before a root is activated. It is
 /// longer than the pause between two attempts of an agent.
-const SECONDS_GONE_AGENT_LIVES: usize = 16;
+const DISCONNECTED_AGENT_GRACE: Duration = Duration::from_secs(16);
 /// How long all datacenters may take to form without faults.
 const FORMED_WITHIN: Duration = Duration::from_secs(120);
 /// How long the secondaries may take to issue, or to refuse with the reason, when the primary is lost: elections, and time for the
@@ -70,6 +70,26 @@ pub struct World {
     random: Stream,
 }
 
+/// Bounds that are small enough for a short run to reach them.
+fn parameters(scenario: &Scenario) -> Parameters {
+    let default = Parameters::DEFAULT;
+    let or_default = |chosen: usize, default: usize| if chosen == 0 { default } else { chosen };
+    // A secondary can receive one command of 2 MiB, which needs the default envelope size.
+    let has_small_envelopes = scenario.has_large_records() && scenario.datacenters() == 1;
+    Parameters {
+        records_per_change: or_default(scenario.federation.followed_records, default.records_per_change),
+        remembered_changes: or_default(scenario.federation.remembered_changes, default.remembered_changes),
+        clock_jump_grace: CLOCK_JUMP_GRACE,
+        disconnected_agent_grace: DISCONNECTED_AGENT_GRACE,
+        envelope_payload_bytes: if has_small_envelopes {
+            workloads::ENVELOPE_BYTES
+        } else {
+            default.envelope_payload_bytes
+        },
+        signature_verifiers: verifiers::for_certificates(),
+    }
+}
+
 impl World {
     /// Builds the world of a scenario. Nothing runs yet. One world in a process: consensus draws from one source of it. The machine's
     /// clock stops for the calling thread.
@@ -78,14 +98,7 @@ impl World {
         let seed = Seed(scenario.seed);
         carrack_raft::runtime::seed(scenario.seed);
         verifiers::install();
-        planted::lower(planted::Bound::FollowedRecords, scenario.federation.followed_records);
-        planted::lower(planted::Bound::RememberedChanges, scenario.federation.remembered_changes);
-        planted::lower(planted::Bound::SecondsOfDoubt, SECONDS_OF_DOUBT);
-        planted::lower(planted::Bound::SecondsGoneAgentLives, SECONDS_GONE_AGENT_LIVES);
-        // What a secondary follows may come in one command of 2 MiB.
-        if scenario.has_large_records() && scenario.datacenters() == 1 {
-            planted::lower(planted::Bound::PayloadBytes, workloads::ENVELOPE_BYTES);
-        }
+        Parameters::install(parameters(&scenario)).expect("a process builds one world");
         let mut sim = turmoil::Builder::new()
             .rng_seed(scenario.seed)
             .enable_random_order()

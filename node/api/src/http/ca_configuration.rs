@@ -14,7 +14,6 @@ use carrack_authority::{
     id::Revision,
     key::KeyKind,
     levels::WRITTEN_CONFIG,
-    planted::{self, Bug},
     root::{Ca, NewRoot, Root, RootPhase},
     rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
     x509::{
@@ -190,8 +189,7 @@ pub(super) async fn write(call: Call) -> Result<Response, HttpError> {
             None => Ok(Answer::empty().into_response()),
         };
     }
-    let read =
-        call.parameters.number("cas")?.or(wanted.modify_index).filter(|_| !planted::is(Bug::ConfigurationNotCompared));
+    let read = call.parameters.number("cas")?.or(wanted.modify_index);
     let expected = read.map_or(stored.modified, Revision);
     let rotates = rotation.is_some();
     log::warn!(

@@ -10,13 +10,7 @@ use std::{
 
 use axum::{body::Bytes, http::Method, response::Response};
 use carrack_authority::{
-    Command, Outcome, State, WatchKey,
-    acl::Token,
-    federation::Table,
-    id::Revision,
-    intention::Party,
-    planted::{self, Bug},
-    spiffe::Name,
+    Command, Outcome, State, WatchKey, acl::Token, federation::Table, id::Revision, intention::Party, spiffe::Name,
     time::Timestamp,
 };
 use carrack_raft::{AppliedState, ProposeError, Proposed, ReadError, TooManyWatchers};
@@ -328,10 +322,7 @@ impl Call {
     }
 
     fn index_to_answer(&self, view: &View, keys: &[WatchKey], deadline: Instant) -> Option<u64> {
-        let mut index = last_change(view.state(), keys).max(1);
-        if planted::is(Bug::IndexGoesBackwards) && !self.edge.context.replica.subscribe().borrow().is_ready_leader() {
-            index /= 2;
-        }
+        let index = last_change(view.state(), keys).max(1);
         let is_new = self.parameters.index == 0 || index > self.parameters.index;
         (is_new || Instant::now() >= deadline).then_some(index)
     }

@@ -5,7 +5,6 @@ use carrack_authority::{
     Command, State,
     issuance::Keeper,
     key::Der,
-    planted::{self, Bug},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
 use carrack_host::log;
@@ -76,11 +75,7 @@ fn signed(issued: &Issued, state: &State) -> Result<Signed, HttpError> {
 
 /// The leaf as PEM.
 fn certificate_pem(certificate: &Der) -> String {
-    let mut text = pem::encode(pem::CERTIFICATE, certificate);
-    if planted::is(Bug::PemWithoutNewline) {
-        text.truncate(text.trim_end().len());
-    }
-    text
+    pem::encode(pem::CERTIFICATE, certificate)
 }
 
 /// `PUT /v1/carrack/halt`

@@ -9,7 +9,6 @@ use std::{
 };
 
 use axum::http::{HeaderValue, Method, StatusCode, header};
-use carrack_authority::planted::{self, Bug};
 use carrack_host::{
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
@@ -154,7 +153,7 @@ impl Callers {
     fn login(&self, caller: &Caller) -> Arc<Login> {
         // With a pod's own proof there is one login for all.
         let caller = match self.proof {
-            CallerProof::Kernel { .. } if !planted::is(Bug::CallersMerged) => caller.clone(),
+            CallerProof::Kernel { .. } => caller.clone(),
             _ => Caller { uid: 0, gid: 0, path: String::new() },
         };
         let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);

@@ -18,11 +18,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use carrack_authority::login::KUBERNETES;
-use carrack_authority::{
-    given::Given,
-    planted::{self, Bug},
-    spiffe::Name,
-};
+use carrack_authority::{given::Given, spiffe::Name};
 use carrack_host::{
     keys::{sealed_text::SealedText, server_keys::ServerKeys},
     log,
@@ -209,9 +205,6 @@ impl Kubernetes {
         let reviewer = self.reviewer(method, settings).await?;
         let _turn = reviewer.server.turn(reviewer.deadline).await?;
         let (account, place) = reviewer.review(shown, &settings.audiences).await?;
-        if planted::is(Bug::DeletedAccountLogsIn) {
-            return Ok(Proven { account, place, annotated: None });
-        }
         let found = reviewer.account(&account).await?;
         let found = found.ok_or_else(|| Trouble::Shown(format!("{account} has been deleted")))?;
         if found.metadata.uid != account.uid {
@@ -244,7 +237,7 @@ impl Reviewer {
         // An API server that does not know audiences confirms none.
         let confirmed = status.audiences.unwrap_or_default();
         let is_ours = confirmed.iter().any(|audience| audiences.contains(audience));
-        if !audiences.is_empty() && !is_ours && !planted::is(Bug::AudienceUnchecked) {
+        if !audiences.is_empty() && !is_ours {
             let wanted = audiences.join(", ");
             return Err(Trouble::Shown(format!("Kubernetes does not confirm that it is for the audience {wanted}")));
         }

@@ -21,7 +21,6 @@ use carrack_authority::{
     id::{Digest, Revision, Serial},
     intention::{Intention, IntentionsBySource},
     key::Der,
-    planted::{self, Bug},
     root::Root,
     spiffe::Name,
     time::Timestamp,
@@ -466,9 +465,6 @@ impl Followed {
 
     /// The server reports that no token has this secret: its rights end now.
     pub(super) fn told_nobody(&self, topic: &Topic) {
-        if planted::is(Bug::VerdictOutlivesToken) && self.knows_rights(topic) {
-            return;
-        }
         self.tell_end(topic, Known::Nobody);
     }
 
@@ -492,10 +488,6 @@ impl Followed {
                 .map(|held| Arc::new(HeldBundle { revision: Revision::default(), told: held.told.clone() }));
         });
         self.doubt();
-    }
-
-    fn knows_rights(&self, topic: &Topic) -> bool {
-        self.lock().slots.get(topic).is_some_and(|slot| matches!(*slot.known.borrow(), Known::Rights(_)))
     }
 
     fn tell(&self, topic: &Topic, known: Known) {

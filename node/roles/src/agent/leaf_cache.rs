@@ -7,14 +7,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{
-    acl::AccessorId,
-    issuance::BACKDATING,
-    plan::renew::renew_at,
-    planted::{self, Bug},
-    spiffe::Name,
-    time::Timestamp,
-};
+use carrack_authority::{acl::AccessorId, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name, time::Timestamp};
 use carrack_host::{
     log,
     telemetry::{
@@ -280,7 +273,7 @@ impl LeafCache {
 
     fn keep(&self, slot: &Slot, leaf: KeptLeaf) -> Arc<KeptLeaf> {
         let now = self.source.now();
-        let spread = if planted::is(Bug::RenewalsInLockstep) { 128 } else { self.source.spread() };
+        let spread = self.source.spread();
         let renew_at = renewal_of(leaf.not_before, leaf.not_after, now, spread);
         slot.change_plan(|plan| *plan = Plan { renew_at, spread, failures: 0, told: None, ..*plan });
         self.metrics.count_leaf_made();
@@ -293,8 +286,7 @@ impl LeafCache {
     fn servable(&self, slot: &Slot) -> Option<Arc<KeptLeaf>> {
         let leaf = slot.leaf.borrow().clone()?;
         let now = self.source.now();
-        let has_ended = now >= leaf.not_after && !planted::is(Bug::EndedLeafServed);
-        let is_valid = leaf.not_before <= now && !has_ended;
+        let is_valid = leaf.not_before <= now && now < leaf.not_after;
         let is_trusted = self.source.standing(&leaf) != RootStanding::Gone;
         (is_valid && is_trusted).then_some(leaf)
     }

@@ -6,12 +6,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{
-    Command, State, WatchKey,
-    acl::AccessorId,
-    planted::{self, Bug},
-    spiffe::Name,
-};
+use carrack_authority::{Command, State, WatchKey, acl::AccessorId, spiffe::Name};
 use carrack_host::log;
 use carrack_outside::platform::kubernetes::{KUBERNETES, Kubernetes, Trouble, account::Account, settings::Settings};
 use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
@@ -125,7 +120,6 @@ impl AccountsTask {
         self.round().record_response(&seen.method, !matches!(exists, Err(Trouble::Away(_) | Trouble::Busy)));
         match exists {
             Ok(true) | Err(Trouble::Busy) => Ok(()),
-            Ok(false) if planted::is(Bug::LoginOutlivesAccount) => Ok(()),
             Ok(false) => {
                 let (method, count) = (seen.method.as_str(), seen.tokens.len());
                 log::info!(method, account = %seen.account, count, "a service account was deleted, and with it the tokens of its logins");

@@ -10,10 +10,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{
-    planted::{self, Bug},
-    spiffe::Name,
-};
+use carrack_authority::spiffe::Name;
 use carrack_host::{
     log,
     network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
@@ -178,7 +175,7 @@ impl Inbound {
     async fn review(&self) -> bool {
         // Clients with the same leaf have the same answer.
         let mut by_leaf: BTreeMap<Vec<u8>, Vec<Arc<Open>>> = BTreeMap::new();
-        for open in self.lock().values().filter(|_| !planted::is(Bug::DeniedConnectionStays)) {
+        for open in self.lock().values() {
             let leaf = open.peer.chain.first().map(|leaf| leaf.as_bytes().to_vec()).unwrap_or_default();
             by_leaf.entry(leaf).or_default().push(open.clone());
         }

@@ -3,7 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::planted::{self, Bug};
 use carrack_host::{
     log,
     network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
@@ -87,7 +86,7 @@ impl Outbound {
         tokio::select! {
             // A revocation that arrived during the handshake must be seen before the first byte is relayed.
             biased;
-            reason = self.agent.mesh().wait_until_distrusted(&peer), if !planted::is(Bug::RevokedUpstreamStays) => {
+            reason = self.agent.mesh().wait_until_distrusted(&peer) => {
                 log::warn!(service = name, reason, "resetting a connection because the upstream is no longer trusted");
                 metrics.count(Direction::Out, name, Outcome::Ended);
             }

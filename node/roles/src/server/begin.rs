@@ -11,7 +11,6 @@ use carrack_authority::{
     key::Der,
     member::{Addresses, Member, ServerCertificate},
     plan::renew::LOOK_AGAIN,
-    planted::{self, Bug},
     root::{NewRoot, Root, RootPhase, RootSet},
     state::Cluster,
     time::Timestamp,
@@ -198,9 +197,6 @@ pub(crate) fn behind(roots: &RootSet) -> Vec<Der> {
 
 /// The roots by which the servers of this datacenter know each other: not a former one, whose key a removed server may have.
 pub(crate) fn trusted(roots: &RootSet) -> Vec<Der> {
-    if planted::is(Bug::FormerServerRootTrusted) {
-        return behind(roots);
-    }
     let trusted = roots.bundle().into_iter().filter(|root: &Arc<Root>| root.phase != RootPhase::Retired);
     trusted.map(|root| root.made.certificate.clone()).collect()
 }

@@ -12,7 +12,7 @@ use std::{
 
 use carrack_authority::{
     id::{Digest, Revision},
-    planted,
+    parameters::Parameters,
     spiffe::Name,
 };
 use carrack_host::log;
@@ -23,8 +23,6 @@ use tokio::{
     time::{Duration, Instant, sleep_until, timeout},
 };
 
-/// An agent counts as live for so many seconds after its stream has ended: it goes on with the bundle that it has.
-const LIVE_AFTER_SECONDS: usize = 60;
 /// How often the other servers are told again of agents of which two processes run.
 const TELL_AGAIN: Duration = Duration::from_secs(15);
 /// Two processes that were seen for less are one that was started anew: its former connection ends within this time.
@@ -38,7 +36,7 @@ const TOLD_MAX: usize = 1000;
 
 /// For how long an agent counts as live after its stream has ended.
 pub(super) fn live_after() -> Duration {
-    Duration::from_secs(planted::bound(planted::Bound::SecondsGoneAgentLives, LIVE_AFTER_SECONDS) as u64)
+    Parameters::current().disconnected_agent_grace
 }
 
 /// An agent that holds a stream of this server's, or held one a moment ago.

@@ -20,13 +20,11 @@ use carrack_authority::{
     Command, Outcome, Rejection, State,
     acl::Token,
     error_text::variant_words,
-    federation::Table,
     id::{Digest, KeyId, NodeId, Revision, Serial},
     issuance::{Grant, Holder, Issuance, Keeper, Review, SLOT_BYTES_MAX},
     issuer::Issuer,
     key::{Der, Signer},
     leaf::{LeafIssuer, LeafProfile},
-    planted::{self, Bug},
     root::{Ca, Root},
     spiffe::{Identity, Name, TrustDomain},
     time::Timestamp,
@@ -307,10 +305,6 @@ impl IssuingDesk {
         if request.slot.as_ref().is_some_and(|slot| slot.len() > SLOT_BYTES_MAX) {
             return Err(IssueError::CallerMistake(format!("the slot is longer than {SLOT_BYTES_MAX} bytes")));
         }
-        let is_cut_off = || now.since(state.progress(Table::Ca).heard_at) > Duration::from_secs(45);
-        if planted::is(Bug::IssuerNeedsPrimary) && state.primary().is_some() && is_cut_off() {
-            return Err(self.no_issuer(state));
-        }
         match self.sign_and_record(&active, request.clone()).await {
             // A rotation or renewal has replaced the issuer meanwhile: the client need not know.
             Err(IssueError::IssuerRefused(reason)) => match self.replaced(active.id).await {
@@ -343,11 +337,10 @@ impl IssuingDesk {
     /// Refuses on a server that takes no part, while issuing is halted, and while the primary may have halted it but cannot be reached.
     fn check_switch(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
         self.replica.refusal().map_or(Ok(()), |refusal| Err(IssueError::Unavailable(refusal)))?;
-        let refusal = if state.is_halted() && !planted::is(Bug::HaltIgnored) {
+        let refusal = if state.is_halted() {
             Some((Rejection::Halted.code(), IssueError::Halted))
         } else {
             halt_unknown(state, now, self.halt_staleness_max)
-                .filter(|_| !planted::is(Bug::HaltStalenessIgnored))
                 .map(|reason| (HALT_UNKNOWN, IssueError::HaltUnknown(reason)))
         };
         match refusal {
@@ -404,11 +397,7 @@ impl IssuingDesk {
         now: Timestamp,
         ttl: Duration,
     ) -> Result<SignedLeaf, IssueError> {
-        let mut serial = random_serial(&*self.entropy);
-        if planted::is(Bug::PredictableSerials) {
-            serial = Serial([1; 20]);
-            serial.0[12..].copy_from_slice(&now.0.to_be_bytes());
-        }
+        let serial = random_serial(&*self.entropy);
         let (active, state, node) = (active.clone(), state.clone(), self.node);
         let work = move || sign_leaf(&active, (&state, node), request, serial, now, ttl);
         let began = Instant::now();

@@ -1,7 +1,6 @@
 //! The bundle, as the servers told it last: every verifier may have it.
 
 use axum::response::Response;
-use carrack_authority::planted::{self, Bug};
 use tokio::time::{Instant, timeout_at};
 
 use super::HostCall;
@@ -15,12 +14,11 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
         call.fresh()?;
         let held = bundles.borrow_and_update().clone();
         let held = held.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
-        let is_older = planted::is(Bug::AgentIndexGoesBackwards) && call.edge.followed.heard().server.is_none();
         let bundle = AgentBundle {
             trust_domain: held.told.trust_domain.to_string(),
             cluster: held.told.cluster.to_string(),
             roots: held.roots().iter().collect(),
-            index: if is_older { held.revision.0 / 2 } else { held.revision.0 },
+            index: held.revision.0,
             freshness: call.freshness(),
         };
         if let Some(answer) = bundle.answer(&call.parameters, Instant::now() >= deadline)? {

@@ -8,7 +8,6 @@ use carrack_authority::{
     },
     given::Given,
     login::{BindKind, BindingRule},
-    planted::{self, Bug},
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use serde_json::Value;
@@ -68,7 +67,7 @@ pub(in crate::http) fn grant(
     [datacenter, namespace]: [&Name; 2],
 ) -> Result<Option<Granted>, String> {
     let is_match = selectors.matches(&rule.selector, fields, state);
-    if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? && !planted::is(Bug::SelectorFailsOpen) {
+    if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? {
         return Ok(None);
     }
     let name = interpolated(&rule.name, fields).map_err(|why| format!("its BindName gives no name: {why}"))?;

@@ -103,12 +103,12 @@ fn the_sealing_identity_is_made_once_and_kept_as_standard_text() {
 #[test]
 fn a_damaged_key_file_is_named_and_not_printed() {
     let (store, keys) = keys();
-    store.write(KeySlot::IssuerPending, b"planted-secret").unwrap();
+    store.write(KeySlot::IssuerPending, b"canary-secret").unwrap();
     let error = keys.held_issuers().unwrap_err();
     assert_eq!(error.to_string(), "the key in issuer.pending.key cannot be used");
-    assert!(!format!("{error:?}").contains("planted-secret"));
-    store.write(KeySlot::Sealing, b"planted-secret").unwrap();
+    assert!(!format!("{error:?}").contains("canary-secret"));
+    store.write(KeySlot::Sealing, b"canary-secret").unwrap();
     let error = keys.sealing().unwrap_err();
     assert_eq!(error.to_string(), "the key in sealing.key cannot be used");
-    assert!(!format!("{error:?} {error}").contains("planted-secret"));
+    assert!(!format!("{error:?} {error}").contains("canary-secret"));
 }
