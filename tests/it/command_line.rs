@@ -2,7 +2,18 @@
 
 use std::{fs, fs::File};
 
+use carrack_authority::id::FeatureLevel;
 use carrack_tests::command::Carrack;
+
+#[test]
+fn the_version_is_one_line_with_the_commit_feature_level_and_cargo_features() {
+    let output = Carrack::new(["--version"]).run().expect_output();
+    let start = format!("carrack {} (commit ", env!("CARGO_PKG_VERSION"));
+    let (commit, rest) = output.strip_prefix(&start).and_then(|rest| rest.split_once(", ")).expect(&output);
+    assert!(!commit.is_empty(), "{output}");
+    assert!(rest.starts_with(&format!("feature level {}, cargo features: ", FeatureLevel::SUPPORTED.0)), "{output}");
+    assert_eq!(output.lines().count(), 1, "{output}");
+}
 
 #[test]
 fn done_is_0_failed_is_1_and_wrong_use_is_2() {

@@ -60,8 +60,10 @@ use std::{
     ffi::OsString,
     io::{self, Write},
     process::ExitCode,
+    sync::LazyLock,
 };
 
+use carrack_authority::id::FeatureLevel;
 use carrack_host::terminal_text::{multi_line, with_continuation_marks};
 use clap::{Parser, Subcommand};
 
@@ -74,9 +76,20 @@ use namespace_class::NamespaceClass;
 use output::{Format, Output};
 use unrepeated::without_secrets;
 
+/// One line that starts with the version number, which scripts read as the second word of `carrack --version`.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "{} (commit {}, feature level {}, cargo features: {})",
+        env!("CARGO_PKG_VERSION"),
+        env!("CARRACK_VERSION_COMMIT"),
+        FeatureLevel::SUPPORTED.0,
+        env!("CARRACK_VERSION_FEATURES"),
+    )
+});
+
 /// A replicated certificate authority for service meshes.
 #[derive(Parser)]
-#[command(name = "carrack", version, propagate_version = true, max_term_width = 120)]
+#[command(name = "carrack", version = VERSION.as_str(), propagate_version = true, max_term_width = 120)]
 pub struct Cli {
     /// Form of the output
     #[arg(
