@@ -11,8 +11,11 @@ use carrack_tests::{binary, command::Carrack, ports::free_offset, script, wait};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
-/// The ports of `carrack dev`, with a server in each of two datacenters.
-const DEV_PORTS: [u16; 12] = [8300, 8302, 8500, 8501, 8503, 8550, 9300, 9302, 9500, 9501, 9503, 9550];
+/// The ports of `carrack dev`: three servers and an agent in each of two datacenters.
+fn dev_ports() -> Vec<u16> {
+    let servers = [0, 10, 20].into_iter().flat_map(|step| [8300, 8302, 8500, 8501, 8503].map(|port| port + step));
+    servers.chain([8550]).flat_map(|port| [port, port + 1000]).collect()
+}
 
 /// A directory in which a reader types, with `carrack` and `cargo` on the path.
 struct Terminal {
@@ -37,11 +40,12 @@ impl Terminal {
         let programs = directory.path().join("programs");
         fs::create_dir(&programs).expect("a directory can be made");
         std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("a link can be made");
-        // `cargo run --release -- ...` is the binary under test; `dev` is smaller here, and leaves the ports to others.
-        let offset = free_offset(&DEV_PORTS);
+        // `cargo run --release -- ...` is the binary under test; `dev` gets free ports, and fewer servers in an unoptimized build.
+        let offset = free_offset(&dev_ports());
+        let servers = if binary::is_prebuilt() { "" } else { "--servers 1" };
         let cargo = format!(
             "set -e\n[ \"$1 $2 $3\" = 'run --release --' ]\nshift 3\n\
-             [ \"$1\" != dev ] || set -- \"$@\" --servers 1 --port-offset {offset}\nexec carrack \"$@\""
+             [ \"$1\" != dev ] || set -- \"$@\" {servers} --port-offset {offset}\nexec carrack \"$@\""
         );
         script::write(&programs.join("cargo"), &cargo);
         Self { directory }

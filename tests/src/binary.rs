@@ -6,16 +6,23 @@ use std::{
     sync::OnceLock,
 };
 
-/// Names a binary that is measured in place of the one that the sources make: another build, for a comparison on one machine.
-const OTHER_BUILD: &str = "CARRACK_BENCH_BINARY";
+/// Names the binary for the black-box tests. CI sets it to the release build.
+const TEST_BINARY: &str = "CARRACK_TEST_BINARY";
+/// Names the binary for the benchmarks, to compare two builds on one machine.
+const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
 
-/// The path of the `carrack` binary, built from the sources as they are now. Benches may be pointed at another one.
+/// The path of the `carrack` binary. It is built from the current sources, unless an environment variable names another one.
 ///
 /// # Panics
 /// Panics if it cannot be built: no black-box test means anything then.
 pub fn carrack() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(build)
+}
+
+/// Whether the tests run a binary that was built beforehand, which is assumed to be optimized.
+pub fn is_prebuilt() -> bool {
+    std::env::var_os(TEST_BINARY).is_some()
 }
 
 /// The directory that cargo builds into.
@@ -25,8 +32,9 @@ pub fn target_directory() -> PathBuf {
 }
 
 fn build() -> PathBuf {
-    if let Some(other) = std::env::var_os(OTHER_BUILD).filter(|_| !is_test()) {
-        return other.into();
+    if let Some(other) = std::env::var_os(if is_test() { TEST_BINARY } else { BENCH_BINARY }) {
+        // Cargo runs tests in the package's directory, but the user gives a path relative to the workspace.
+        return workspace().join(other);
     }
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);

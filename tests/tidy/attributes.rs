@@ -18,7 +18,7 @@ fn complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
     match texts(tokens).as_slice() {
         ["todo" | "unimplemented", "!", ..] => Some("finish it, or leave it out"),
         ["debug_assert" | "debug_assert_eq" | "debug_assert_ne", "!", ..] => {
-            Some("use `assert!` or a test: CI and the simulator build our libraries without debug assertions")
+            Some("use `assert!` or a test: the release binary and the simulator have no debug assertions")
         }
         ["#", "[", ..] | ["#", "!", "[", ..] => attribute_complaint(tokens),
         _ => None,

@@ -1,0 +1,5 @@
+// ESLint's recommended rules, for scripts that run in Node.js or in a browser.
+const js = require("@eslint/js");
+const globals = require("globals");
+
+module.exports = [js.configs.recommended, { languageOptions: { globals: { ...globals.node, ...globals.browser } } }];
