@@ -15,6 +15,7 @@ pub mod log;
 pub mod machine;
 pub mod network;
 pub mod open_files;
+mod os;
 #[cfg(test)]
 mod printed;
 pub mod telemetry;

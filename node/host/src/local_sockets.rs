@@ -10,7 +10,7 @@ use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::net::{UnixListener, UnixStream, unix::UCred};
 
-use crate::log;
+use crate::{log, os};
 
 /// Whoever reaches the file may connect: who he is decides what he gets.
 const FOR_EVERYBODY: u32 = 0o666;
@@ -28,7 +28,7 @@ pub struct Caller {
 
 impl Caller {
     fn of(known: &UCred) -> Self {
-        let path = known.pid().and_then(|process| fs::read_link(format!("/proc/{process}/exe")).ok());
+        let path = known.pid().and_then(os::executable_path);
         let path = path.and_then(|path| path.into_os_string().into_string().ok()).unwrap_or_default();
         Self { uid: known.uid(), gid: known.gid(), path }
     }
@@ -72,6 +72,11 @@ impl LocalSockets for UnixSockets {
         remove_left(path)?;
         let listener = UnixListener::bind(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(FOR_EVERYBODY))?;
+        if cfg!(not(target_os = "linux")) {
+            log::warn!(
+                "cannot identify the executable of a caller on this operating system; `unix.path` is always empty"
+            );
+        }
         Ok(Box::new(Opened { listener, path: path.to_owned() }))
     }
 

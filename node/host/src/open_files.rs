@@ -8,7 +8,10 @@ use std::sync::{
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::log::{info, warn};
+use crate::{
+    log::{info, warn},
+    os,
+};
 
 /// What is kept from the ports: the store, snapshots, keys and listeners take about 40, connections to the other servers two for each of at
 /// most ten, those to other datacenters one for each of at most 64, and the search for servers that have moved as many again.
@@ -44,11 +47,12 @@ impl OpenFiles {
     /// Takes as many for this process as the system allows at most: what most systems give at first is fewer than the connections of a busy
     /// port.
     pub fn raise() {
-        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let limit @ Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let highest = os::highest_open_file_limit(limit);
         // `None` is no limit at all.
-        if current != maximum
+        if current != highest
             && current.is_some()
-            && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+            && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: highest, maximum })
         {
             warn!(current, maximum, %error, "the system refused more open files than it gave this process at first");
         }
@@ -119,6 +123,7 @@ fn reserved(most: usize) -> usize {
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn as_many_files_may_be_open_as_the_system_allows() {
         OpenFiles::raise();

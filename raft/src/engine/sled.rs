@@ -2,8 +2,11 @@
 //! writes are kept in their order; values stay below 4 KiB and batches at 128 changes, or its files grow without bound. A
 //! larger entry is stored in parts, the first part last: an entry without it was never written completely.
 
+#[cfg(target_os = "linux")]
 mod file_system;
+#[cfg(target_os = "linux")]
 mod own_syncs;
+#[cfg(target_os = "linux")]
 mod synchronous;
 
 use std::{
@@ -317,6 +320,7 @@ fn failed(operation: &'static str) -> impl Fn(sled::Error) -> EngineError {
 }
 
 /// Sees to it that no write of sled's overtakes one that it relies on; gives the engine's weakness, if that cannot be.
+#[cfg(target_os = "linux")]
 fn order_writes(path: &Path) -> Option<String> {
     let kind = file_system::kind(path).unwrap_or_else(|| "unknown".to_owned());
     if file_system::is_in_memory(&kind) {
@@ -334,6 +338,13 @@ fn order_writes(path: &Path) -> Option<String> {
          carrack the system call seccomp, or move the data directory to ext4 or xfs",
         path.display()
     ))
+}
+
+/// On other systems than Linux, sled itself calls `File::sync_all` after each write, so its writes are already ordered. A file system in
+/// memory is not detected there.
+#[cfg(not(target_os = "linux"))]
+const fn order_writes(_path: &Path) -> Option<String> {
+    None
 }
 
 /// Waits for the lock of a database that was dropped a moment ago: a thread of sled's pool may still hold its file, and sled tries the lock once.

@@ -16,8 +16,8 @@ use super::{
 
 /// What stands for a listener that is not there.
 const OFF: &str = "off";
-/// Linux' `sun_path` (unix(7)), without the zero at its end.
-pub const SOCKET_PATH_BYTES_MAX: usize = 107;
+/// The size of `sun_path` (unix(7)) without its terminating zero. It is smaller on macOS and the BSDs.
+pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
 /// Everything that an agent is told, validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,7 +129,11 @@ fn place_of_socket(text: &str) -> Result<PathBuf, &'static str> {
     let absolute = std::path::absolute(path).ok().filter(|path| path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX);
     let path = absolute.unwrap_or_else(|| path.into());
     if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-        return Err("a socket's path has at most 107 bytes");
+        return Err(if cfg!(target_os = "linux") {
+            "a socket's path has at most 107 bytes"
+        } else {
+            "a socket's path has at most 103 bytes"
+        });
     }
     Ok(path)
 }

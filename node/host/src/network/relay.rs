@@ -101,7 +101,8 @@ impl ResettingStream {
 
 impl RelayStream for ResettingStream {
     /// With a low-water mark of one byte, a socket is writable only when nothing is unsent. The duplicate descriptor is needed because
-    /// tokio has cached the readiness of the original one.
+    /// tokio has cached the readiness of the original one. Other systems than Linux wait only for space in the send buffer, so the peer
+    /// can receive the reset before the last data.
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
         let duplicate = SockRef::from(&self.0).try_clone();
         async move {

@@ -3,17 +3,17 @@
 
 use rustix::{
     io::Errno,
-    process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit},
+    process::{Resource, Rlimit, setrlimit},
 };
 
-use crate::log::warn;
+use crate::{log::warn, os};
 
 /// Turns core dumps off and makes the process not dumpable, which also shuts out debuggers of the same user. Where the
 /// system refuses, the server starts all the same and says so.
 pub fn harden_process() {
     let measures: [(&str, Result<(), Errno>); 2] = [
         ("core dumps off", setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })),
-        ("memory closed to other processes", set_dumpable_behavior(DumpableBehavior::NotDumpable)),
+        ("memory closed to other processes", os::deny_debuggers()),
     ];
     for (measure, outcome) in measures {
         if let Err(error) = outcome {
@@ -22,9 +22,9 @@ pub fn harden_process() {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use rustix::process::{dumpable_behavior, getrlimit};
+    use rustix::process::{DumpableBehavior, dumpable_behavior, getrlimit};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The sled adapter: sizes, ends and damage of its parts.
 
-use super::{synchronous::is_synchronous, *};
+use super::*;
 
 fn engine() -> (tempfile::TempDir, SledEngine) {
     let place = tempfile::tempdir().unwrap();
@@ -124,12 +124,13 @@ fn a_damaged_record_is_an_error() {
     assert!(matches!(engine.get(Slot::Committed).unwrap_err(), EngineError::Damaged { .. }));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn every_file_is_written_synchronously_or_the_engine_knows_why_not() {
     let (place, mut engine) = engine();
     engine.append(&(1..=99).map(|index| entry(index, 9000)).collect::<Vec<_>>()).unwrap();
     let files = std::fs::read_dir(place.path()).unwrap().map(|file| file.unwrap().path());
-    let are_synchronous = files.map(|path| is_synchronous(&path).unwrap_or(false)).collect::<Vec<_>>();
+    let are_synchronous = files.map(|path| synchronous::is_synchronous(&path).unwrap_or(false)).collect::<Vec<_>>();
     assert!(are_synchronous.len() > 1);
     if !are_synchronous.iter().all(|is| *is) {
         let kind = file_system::kind(place.path()).unwrap();

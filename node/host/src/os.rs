@@ -1,0 +1,86 @@
+//! Operations that depend on the operating system. Linux is the supported platform. The fallbacks let `carrack dev` run on other Unix
+//! systems, and are also compiled for the tests on Linux.
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) use self::fallback::*;
+#[cfg(target_os = "linux")]
+pub(crate) use self::linux::*;
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::{fs, path::PathBuf};
+
+    use rustix::{
+        io::Errno,
+        process::{DumpableBehavior, Rlimit, set_dumpable_behavior},
+    };
+
+    /// Returns `None` if the process has exited, or if this process lacks the permission to inspect it.
+    pub(crate) fn executable_path(pid: i32) -> Option<PathBuf> {
+        fs::read_link(format!("/proc/{pid}/exe")).ok()
+    }
+
+    /// Stops other processes of the same user from reading this process's memory.
+    pub(crate) fn deny_debuggers() -> Result<(), Errno> {
+        set_dumpable_behavior(DumpableBehavior::NotDumpable)
+    }
+
+    /// The highest soft limit on open files that the process can set.
+    pub(crate) const fn highest_open_file_limit(limit: Rlimit) -> Option<u64> {
+        limit.maximum
+    }
+}
+
+#[cfg(any(test, not(target_os = "linux")))]
+mod fallback {
+    use std::path::PathBuf;
+
+    use rustix::{io::Errno, process::Rlimit};
+
+    /// `OPEN_MAX` in macOS's `<sys/syslimits.h>`.
+    const OPEN_MAX: u64 = 10_240;
+
+    /// The path is always unknown, so a selector that requires a specific `unix.path` matches no caller.
+    pub(crate) const fn executable_path(_pid: i32) -> Option<PathBuf> {
+        None
+    }
+
+    /// Always fails, so that the caller warns about the missing protection.
+    pub(crate) const fn deny_debuggers() -> Result<(), Errno> {
+        Err(Errno::NOSYS)
+    }
+
+    /// macOS reports an unlimited hard limit, but can reject an unlimited soft limit.
+    pub(crate) fn highest_open_file_limit(limit: Rlimit) -> Option<u64> {
+        limit.maximum.or(limit.current.map(|current| current.max(OPEN_MAX)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{Rlimit, getpid};
+
+    use super::*;
+
+    #[test]
+    fn only_linux_identifies_an_executable() {
+        let pid = getpid().as_raw_nonzero().get();
+        #[cfg(target_os = "linux")]
+        assert_eq!(executable_path(pid), Some(std::env::current_exe().unwrap()));
+        assert_eq!(fallback::executable_path(pid), None);
+    }
+
+    #[test]
+    fn the_fallback_reports_that_debuggers_are_not_denied() {
+        assert!(fallback::deny_debuggers().is_err());
+    }
+
+    #[test]
+    fn the_fallback_raises_the_open_file_limit_to_a_finite_value_and_never_lowers_it() {
+        let highest = |current, maximum| fallback::highest_open_file_limit(Rlimit { current, maximum });
+        assert_eq!(highest(Some(256), None), Some(10_240));
+        assert_eq!(highest(Some(65_536), None), Some(65_536));
+        assert_eq!(highest(Some(256), Some(4096)), Some(4096));
+        assert_eq!(highest(None, None), None);
+    }
+}
