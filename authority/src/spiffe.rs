@@ -466,6 +466,13 @@ mod tests {
 
     proptest! {
         #[test]
+        fn a_valid_id_round_trips(
+            text in "spiffe://[a-z]{1,3}\\.org/(ns/(default|[a-z]{1,4})/(dc/dc[0-9]/svc|sa)|agent/(client/dc/dc[0-9]/id|server/dc))/[a-z]{1,4}",
+        ) {
+            prop_assert_eq!(text.parse::<SpiffeId>().unwrap().to_string(), text);
+        }
+
+        #[test]
         fn what_is_read_prints_the_same_and_nothing_panics(text in "(spiffe://[a-z.]{1,3}(/[a-z./]{0,4}){0,7}|\\PC{0,40})") {
             if let Ok(id) = text.parse::<SpiffeId>() {
                 prop_assert_eq!(id.to_string(), text);

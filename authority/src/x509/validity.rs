@@ -92,6 +92,10 @@ mod tests {
                 prop_assert!(dates.not_before < dates.not_after && now < dates.not_after);
                 prop_assert!(dates.not_after <= now.plus(ttl));
                 prop_assert!(dates.not_after.since(dates.not_before) <= ttl + BACKDATING);
+            } else {
+                // Rounding the start and the TTL down to seconds shortens the lifetime by less than two seconds.
+                let end = now.plus(ttl).minus(Duration::from_secs(2)).min(bounds.not_after);
+                prop_assert!(end <= now.max(bounds.not_before));
             }
         }
     }

@@ -1,10 +1,11 @@
 //! What a token may do by its roles, here and in the datacenters that follow.
 
 use carrack_authority::{
-    Command, Outcome, State,
+    Command, Outcome, Rejection, State,
     acl::{PolicyId, Role, Token, token::NodeIdentity},
     federation::{Change, Cursor, Table, next},
     id::{FeatureLevel, Revision},
+    levels::ROLES,
     state::StateRecord,
 };
 
@@ -69,10 +70,10 @@ fn a_role_is_refused_with_the_name_or_the_id_of_another_record_and_with_links_to
 #[test]
 fn roles_wait_for_their_feature_level() {
     let mut state = issuing();
-    if state.feature_level() > FeatureLevel(1) {
-        return;
-    }
-    assert!(put(&mut state, 0, role(1)).accepted().unwrap_err().to_string().contains("carrack upgrade finish"));
+    let refusal = Rejection::LevelTooLow { needs: ROLES, level: FeatureLevel(1), older: vec![name("a")] };
+    assert_eq!(put(&mut state, 0, role(1)), Outcome::Rejected(refusal));
+    raise_to(&mut state, ROLES);
+    assert_eq!(put(&mut state, 0, role(1)), Outcome::Done);
 }
 
 #[test]

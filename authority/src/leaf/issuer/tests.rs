@@ -110,16 +110,21 @@ fn a_leaf_ends_with_its_root_when_that_ends_before_the_issuer() {
 
 proptest! {
     #[test]
-    fn a_leaf_is_always_nested_in_its_issuer(start in -400_i64..4000, ttl in 1_u64..900_000_000) {
+    fn a_leaf_is_always_nested_in_its_issuer(start in -400_i64..800, ttl in 1_u64..900_000_000) {
         let issuer = prepared();
         let csr = VerifiedCsr::of_own_key(&*seeded(4), service("web"));
         let shift = DAY * u32::try_from(start.unsigned_abs()).unwrap();
         let now = if start < 0 { NOW.minus(shift) } else { NOW.plus(shift) };
         let profile = LeafProfile { csr: &csr, serial: serial(7), now, clocks: now, ttl: Duration::from_secs(ttl) };
-        let Ok(leaf) = issuer.sign(&profile) else { return Ok(()) };
-        prop_assert!(issuer.facts().not_before <= leaf.facts.not_before);
-        prop_assert!(leaf.facts.not_after <= issuer.facts().not_after);
-        prop_assert!(leaf.facts.is_valid_at(now) || now < issuer.facts().not_before);
+        let signed = issuer.sign(&profile);
+        if now < issuer.facts().not_after && issuer.facts().not_before < now.floor_to_second().plus(profile.ttl) {
+            let leaf = signed.unwrap();
+            prop_assert!(issuer.facts().not_before <= leaf.facts.not_before);
+            prop_assert!(leaf.facts.not_after <= issuer.facts().not_after);
+            prop_assert!(leaf.facts.is_valid_at(now) || now < issuer.facts().not_before);
+        } else {
+            prop_assert!(matches!(signed, Err(IssueError::NoTimeLeft(_))), "{:?}", signed);
+        }
     }
 
     #[test]
