@@ -66,7 +66,9 @@ async fn time_goes_on_when_nothing_is_proposed() {
     let before = cluster.replica(1).state();
     let next = cluster.replica(1).wait_index(before.index + 1, crate::cluster::soon()).await.unwrap();
     let moved = next.state.now().since(before.state.now());
-    assert!((Duration::from_secs(9)..Duration::from_secs(14)).contains(&moved), "{moved:?}");
+    assert!(moved >= Duration::from_secs(9), "{moved:?}");
+    let ahead = next.state.now().since(cluster.clocks[&1].right());
+    assert!(ahead < Duration::from_secs(1), "cluster time is {ahead:?} ahead of the wall clock");
 }
 
 #[tokio::test(flavor = "multi_thread")]

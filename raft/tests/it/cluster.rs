@@ -285,6 +285,11 @@ pub(crate) fn quick() -> Tuning {
     }
 }
 
+/// The first leader stays leader for the whole test, even if the machine stalls.
+pub(crate) fn without_elections() -> Tuning {
+    Tuning { election_min: Duration::from_secs(600), election_max: Duration::from_secs(1200), ..quick() }
+}
+
 impl Cluster {
     pub(crate) fn new(tuning: Tuning) -> Self {
         static CLUSTERS: AtomicU32 = AtomicU32::new(0);
@@ -382,7 +387,7 @@ impl Cluster {
         ReplicaPorts {
             files: Arc::new(Probed(Directory::open(directory).unwrap(), probe.clone())),
             engine: Box::new(move || Ok(Box::new(Probed(SledEngine::open(&log)?, probe)))),
-            workers: Arc::new(threads),
+            workers: Arc::new(Probed(threads, self.world.probe.clone())),
             dialer: Arc::new(LinkDialer { plain: PlainDialer { me: node }, world: self.world.clone() }),
             directory: Arc::new(View(self.world.clone())),
             wall_clock: Arc::new(self.clocks[&node].clone()),

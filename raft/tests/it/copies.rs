@@ -8,13 +8,17 @@ use carrack_proto::stored::{
     v1::{KnownStart, ServerStart, Starts},
 };
 
-use crate::cluster::{Cluster, quick};
+use crate::cluster::{Cluster, quick, without_elections};
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let (entry, to) = (entry.as_ref().unwrap(), to.join(entry.as_ref().unwrap().file_name()));
-        if entry.file_type().unwrap().is_dir() { copy(&entry.path(), &to) } else { drop(fs::copy(entry.path(), to)) }
+        if entry.file_type().unwrap().is_dir() {
+            copy(&entry.path(), &to)
+        } else {
+            fs::copy(entry.path(), to).unwrap();
+        }
     }
 }
 
@@ -28,19 +32,14 @@ fn starts(cluster: &Cluster, node: u64) -> Starts {
 }
 
 /// Waits until something that no call waits for has come.
-pub(crate) async fn until(what: &str, is_there: impl FnMut() -> bool) {
-    assert!(comes(is_there).await, "{what} did not come within 30 s");
-}
-
-/// The same, where it may be that it never comes.
-async fn comes(mut is_there: impl FnMut() -> bool) -> bool {
+pub(crate) async fn until(what: &str, mut is_there: impl FnMut() -> bool) {
     for _ in 0..3000 {
         if is_there() {
-            return true;
+            return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    false
+    panic!("{what} did not come within 30 s");
 }
 
 /// Waits until every other server has written down the last start of this one.
@@ -99,46 +98,37 @@ async fn an_old_copy_takes_no_part_however_often_it_is_started() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_is_shorter_than_what_was_acknowledged_is_refused_by_the_leader() {
-    // A leader that a busy machine has elected in between does not know what was acknowledged: then it begins anew.
-    for _ in 0..4 {
-        if is_shorter_log_refused().await {
-            return;
-        }
-    }
-    panic!("no leader has refused the shorter log");
-}
-
-async fn is_shorter_log_refused() -> bool {
-    let mut cluster = Cluster::formed(3, quick()).await;
+    // Only the leader that received the acknowledgements can detect the shorter log.
+    let mut cluster = Cluster::formed(3, without_elections()).await;
     let leader = cluster.leader().await;
     let copied = leader % 3 + 1;
+    let third = copied % 3 + 1;
     let kept = tempfile::tempdir().unwrap();
     cluster.stop(copied).await;
     copy(&cluster.directory(copied), kept.path());
     cluster.start(copied).await;
     known_to_all(&cluster, copied).await;
-    // That the first one is committed and there, the leader knows with the answer to the second one.
+    // Without the third server, each commit needs an acknowledgement from `copied`. The second acknowledgement shows the leader that
+    // `copied` has the first entry, which is committed by then.
+    cluster.stop(third).await;
     cluster.halt(leader, true).await;
-    let decided = cluster.halt(leader, false).await;
-    cluster.all_apply(decided.index).await;
+    cluster.halt(leader, false).await;
     cluster.stop(copied).await;
     // As in a copy that was made while the server ran, which knows of its last start.
     let last = fs::read(cluster.directory(copied).join("starts")).unwrap();
     restore(kept.path(), &cluster.directory(copied));
     fs::write(cluster.directory(copied).join("starts"), last).unwrap();
     cluster.start(copied).await;
-    if !comes(|| cluster.replica(copied).refusal().is_some()).await {
-        return false;
-    }
-    until("the leader's", || cluster.replica(leader).refused().contains_key(&NodeId(copied))).await;
+    until("the follower's refusal", || cluster.replica(copied).refusal().is_some()).await;
+    until("the leader's refusal", || cluster.replica(leader).refused().contains_key(&NodeId(copied))).await;
+    cluster.start(third).await;
     cluster.halt(leader, true).await;
-    true
 }
 
 /// What it acknowledges belongs to the start at which it does, although the leader has not been called by it yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_acknowledges_before_it_has_called_anybody_is_no_copy() {
-    let mut cluster = Cluster::formed(3, quick()).await;
+    let mut cluster = Cluster::formed(3, without_elections()).await;
     let leader = cluster.leader().await;
     let started = leader % 3 + 1;
     known_to_all(&cluster, started).await;

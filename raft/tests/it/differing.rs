@@ -92,23 +92,23 @@ async fn write_until(replica: &Replica, what: &str, is_there: impl Fn() -> bool)
     }
 }
 
-/// Begins anew where the states were compared before the odd server led.
+/// States are compared only after the server with the wrong state has become leader.
 async fn led_by_an_odd_server() -> (Cluster, Replica) {
-    for _ in 0..5 {
-        let mut cluster = Cluster::formed(3, Tuning { told_every: Duration::from_secs(5), ..often() }).await;
-        let leader = cluster.leader().await;
-        start_with_another_state(&mut cluster, leader, leader % 3 + 1).await;
-        let (odd, deadline) = (cluster.replica(leader % 3 + 1), soon());
-        while odd.refusal().is_none() && Instant::now() < deadline {
-            let leader = cluster.replica(cluster.leader().await);
-            if leader.node() == odd.node() {
-                return (cluster, odd);
-            }
-            // It may have lost its leadership meanwhile; the next round shows who leads.
-            drop(leader.transfer_leadership(odd.node(), deadline).await);
+    let mut cluster = Cluster::formed(3, often()).await;
+    cluster.world.probe.skip_digests(true);
+    let leader = cluster.leader().await;
+    start_with_another_state(&mut cluster, leader, leader % 3 + 1).await;
+    let (odd, deadline) = (cluster.replica(leader % 3 + 1), soon());
+    loop {
+        let leader = cluster.replica(cluster.leader().await);
+        if leader.node() == odd.node() {
+            cluster.world.probe.skip_digests(false);
+            return (cluster, odd);
         }
+        // An election can overtake the transfer.
+        let transferred = leader.transfer_leadership(odd.node(), deadline).await;
+        assert!(Instant::now() < deadline, "the server did not become leader: {transferred:?}");
     }
-    panic!("the odd server never led");
 }
 
 #[tokio::test(flavor = "multi_thread")]

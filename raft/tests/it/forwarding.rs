@@ -10,11 +10,11 @@ use carrack_authority::{
 use carrack_raft::{ProposeError, ReadError};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, announce, quick, soon};
+use crate::cluster::{Cluster, announce, quick, soon, without_elections};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_servers_decide_what_any_of_them_proposes() {
-    let cluster = Cluster::formed(3, quick()).await;
+    let cluster = Cluster::formed(3, without_elections()).await;
     let mut last = 0;
     for node in 1..=3 {
         let proposed = cluster.halt(node, node % 2 == 0).await;
@@ -30,7 +30,7 @@ async fn three_servers_decide_what_any_of_them_proposes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_command_carries_its_server_s_id_and_the_leader_s_own_stay_there() {
-    let cluster = Cluster::formed(3, quick()).await;
+    let cluster = Cluster::formed(3, without_elections()).await;
     let leader = cluster.leader().await;
     let follower = cluster.replica(if leader == 3 { 2 } else { 3 });
     let (me, other) = (follower.node(), NodeId(1));
@@ -45,7 +45,7 @@ async fn a_forwarded_command_carries_its_server_s_id_and_the_leader_s_own_stay_t
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_proposals_from_everywhere_each_get_their_own_outcome() {
-    let cluster = Cluster::formed(3, quick()).await;
+    let cluster = Cluster::formed(3, without_elections()).await;
     let before = cluster.replica(1).status().last_log.unwrap();
     let proposed = (0..600).map(|number| {
         let replica = cluster.replica(number % 3 + 1);
@@ -65,7 +65,7 @@ async fn many_proposals_from_everywhere_each_get_their_own_outcome() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_linearizable_read_sees_what_was_acknowledged_elsewhere() {
-    let cluster = Cluster::formed(3, quick()).await;
+    let cluster = Cluster::formed(3, without_elections()).await;
     for turn in 0..30 {
         let halted = turn % 2 == 0;
         cluster.halt(turn % 3 + 1, halted).await;
@@ -76,7 +76,7 @@ async fn a_linearizable_read_sees_what_was_acknowledged_elsewhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_s_watcher_is_woken_by_its_key_only() {
-    let cluster = Cluster::formed(3, quick()).await;
+    let cluster = Cluster::formed(3, without_elections()).await;
     let watcher = cluster.replica(2);
     let seen = watcher.read_linearizable(soon()).await.unwrap();
     let (halt, roots) = (seen.state.modified(&WatchKey::Cluster), WatchKey::CaConfig);

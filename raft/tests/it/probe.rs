@@ -8,7 +8,7 @@ use std::{
 use carrack_raft::{
     Directory,
     engine::{Engine, EngineError, Indexed, SledEngine, Slot},
-    ports::{Files, NewFile},
+    ports::{Files, NewFile, Workers},
 };
 use futures::future::BoxFuture;
 
@@ -22,6 +22,7 @@ pub(crate) struct Seen {
     /// The writes of snapshots that wait at the gate.
     pub(crate) waiting: usize,
     is_held: bool,
+    skips_digests: bool,
 }
 
 #[derive(Default)]
@@ -41,6 +42,11 @@ impl Probe {
         self.opened.notify_all();
     }
 
+    /// While this is set, no server computes a digest of its state, so differing states are not detected.
+    pub(crate) fn skip_digests(&self, skips_digests: bool) {
+        self.seen.lock().unwrap().skips_digests = skips_digests;
+    }
+
     /// Blocks the thread, as a slow disk does.
     fn pass(&self) {
         let mut seen = self.seen.lock().unwrap();
@@ -51,6 +57,15 @@ impl Probe {
 
 /// An adapter with the probe that watches it.
 pub(crate) struct Probed<T>(pub(crate) T, pub(crate) Arc<Probe>);
+
+impl<W: Workers> Workers for Probed<W> {
+    fn run(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
+        if name == "raft-digest" && self.1.seen().skips_digests {
+            return Err(io::Error::other("the test skips digests"));
+        }
+        self.0.run(name, work)
+    }
+}
 
 impl Files for Probed<Directory> {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
