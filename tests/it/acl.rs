@@ -161,11 +161,11 @@ impl<'a> Story<'a> {
         let leaf = self.ask(second, secret, "GET", "/v1/agent/connect/ca/leaf/waits", None);
         let policies = self.ask(third, secret, "GET", "/v1/acl/policies", None);
         let index = |answer: &Answer| answer.header("x-consul-index").expect("an index").to_owned();
+        // The wait is longer than the client's timeout, so a query that is not woken fails.
         let queries = [
-            (second, format!("/v1/agent/connect/ca/leaf/waits?wait=15s&index={}", index(&leaf))),
-            (third, format!("/v1/acl/policies?wait=15s&index={}", index(&policies))),
+            (second, format!("/v1/agent/connect/ca/leaf/waits?wait=10m&index={}", index(&leaf))),
+            (third, format!("/v1/acl/policies?wait=10m&index={}", index(&policies))),
         ];
-        let start = wait::now();
         std::thread::scope(|scope| {
             let waiting: Vec<_> = queries
                 .iter()
@@ -178,7 +178,6 @@ impl<'a> Story<'a> {
                 assert_eq!((answer.status, &*answer.body), (403, "ACL not found"));
             }
         });
-        assert!(start.elapsed().as_secs() < 14, "the queries did not wake: {:?}", start.elapsed());
     }
 
     /// Consul answers 429 on its leader and 500 through another agent.

@@ -206,8 +206,8 @@ fn the_configuration_is_read_and_put_back(cluster: &Cluster) {
 
 fn queries_block_until_something_changes(cluster: &Cluster) {
     let before = get(&managed(cluster, 1), "/v1/acl/policies", 200);
-    let path = format!("/v1/acl/policies?wait=15s&index={}", index(&before));
-    let start = wait::now();
+    // The wait is longer than the client's timeout, so a query that is not woken fails.
+    let path = format!("/v1/acl/policies?wait=10m&index={}", index(&before));
     let woken = std::thread::scope(|scope| {
         let clients: Vec<Http> = (0..3).map(|position| managed(cluster, position)).collect();
         let waiting: Vec<_> = clients
@@ -222,7 +222,6 @@ fn queries_block_until_something_changes(cluster: &Cluster) {
         assert_eq!(made.status, 200, "{}", made.body);
         waiting.into_iter().map(|query| query.join().expect("an answer comes")).collect::<Vec<_>>()
     });
-    assert!(start.elapsed().as_secs() < 14, "the queries did not wake: {:?}", start.elapsed());
     for answer in woken {
         assert!(index(&answer) > index(&before));
         let names = answer.json();

@@ -116,17 +116,15 @@ fn a_joiner_says_nothing_in_clear() {
     let (heard, hears) = mpsc::sync_channel(1);
     thread::spawn(move || {
         let (mut connection, _) = listener.accept().expect("the joiner connects");
-        connection.set_read_timeout(Some(Duration::from_secs(2))).expect("a timeout can be set");
-        let mut bytes = Vec::new();
-        // The joiner waits for an answer: the end is that of the patience.
-        let _ = connection.read_to_end(&mut bytes);
+        let mut bytes = [0; 2];
+        connection.read_exact(&mut bytes).expect("the joiner writes first");
         heard.send(bytes).expect("the test waits for it");
     });
     let token = victim.cluster.join_token("b");
     let ended = join(&moved(&token, address));
     assert_ne!(ended.code, Some(0), "{ended:?}");
     let heard = hears.recv_timeout(Duration::from_secs(30)).expect("it was heard");
-    assert_eq!(heard.get(..2), Some(&[0x16, 3][..]), "a TLS handshake: {heard:?}");
+    assert_eq!(heard, [0x16, 3], "a TLS handshake: {heard:?}");
 }
 
 /// Consul CVE-2019-9764: the name of a server was not verified. Here a self-made server stands where the joiner's is expected, and where the
