@@ -24,7 +24,7 @@ use carrack_authority::{
 };
 use tokio::time::Instant;
 
-use super::status::SecondaryStatus;
+use super::status::{SecondaryStatus, StreamError};
 use crate::ports::{Announcement, Heard, IssuerAsked, WanError};
 
 /// The first pause after a failure; it doubles.
@@ -50,7 +50,7 @@ pub enum Input {
     /// What is here of a table, with all that was heard of it, is not what the primary has.
     Differs(Table, Cursor),
     /// A stream ended, or was never opened.
-    Ended(Table, String),
+    Ended(Table, StreamError),
     /// The log took over what was heard, or did not.
     Followed(Table, Result<(), String>),
     /// The primary answered a request for an issuer, which is known by its revision.
@@ -282,7 +282,7 @@ impl Machine {
             stream.since = None;
             stream.retry.failed(now);
             status.is_open = false;
-            status.trouble = Some(format!("nothing was heard for {} s", SILENT_MAX.as_secs()));
+            status.trouble = Some(StreamError::Other(format!("nothing was heard for {} s", SILENT_MAX.as_secs())));
             verdict.actions.push(Action::Distrust(table));
             verdict.actions.push(Action::Close(table));
         }
@@ -348,7 +348,7 @@ impl Machine {
         stream.begins_anew = true;
         let trouble = format!("it was not what the primary has at revision {}, and is read anew", from.revision);
         tracing::error!(%table, "{trouble}");
-        self.status.streams.entry(table).or_default().trouble = Some(trouble);
+        self.status.streams.entry(table).or_default().trouble = Some(StreamError::Other(trouble));
         let (primary, to, change) = (primary(state)?.cluster, Cursor::default(), Change::Nothing);
         let followed = Followed { primary, table, from, to, change, is_all: false };
         Some(Action::Follow(table, Command::FollowPrimary(Box::new(followed))))
@@ -373,13 +373,13 @@ impl Machine {
                 stream.since = None;
                 stream.retry.failed(now);
                 status.is_open = false;
-                status.trouble = Some(reason);
+                status.trouble = Some(StreamError::Other(reason));
                 Action::Close(table)
             }
         }
     }
 
-    fn ended(&mut self, now: Instant, table: Table, reason: String) {
+    fn ended(&mut self, now: Instant, table: Table, reason: StreamError) {
         let stream = self.streams.entry(table).or_default();
         if stream.since.take().is_some() {
             stream.retry.failed(now);

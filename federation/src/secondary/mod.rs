@@ -6,6 +6,6 @@ mod task;
 
 pub use self::{
     machine::{Action, Input, Machine, Verdict},
-    status::{SecondaryStatus, StreamStatus},
+    status::{SecondaryStatus, StreamError, StreamStatus},
     task::run,
 };

@@ -9,6 +9,19 @@ use carrack_authority::{
 };
 use tokio::time::Instant;
 
+use crate::ports::WanError;
+
+/// Why a table of the primary is not being replicated.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StreamError {
+    /// The request to the primary failed.
+    #[error(transparent)]
+    Wan(WanError),
+    /// Any other cause, as a message for the operator.
+    #[error("{0}")]
+    Other(String),
+}
+
 /// One stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamStatus {
@@ -21,7 +34,7 @@ pub struct StreamStatus {
     /// How many revisions of the primary were not here yet then, because a part of the table was still to come.
     pub lag: u64,
     /// Why it is not open, or why what came was not taken over.
-    pub trouble: Option<String>,
+    pub trouble: Option<StreamError>,
 }
 
 /// All that the leader knows.

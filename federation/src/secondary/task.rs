@@ -22,7 +22,7 @@ use tokio::{
 
 use super::{
     machine::{Action, Input, Machine, Verdict},
-    status::SecondaryStatus,
+    status::{SecondaryStatus, StreamError},
 };
 use crate::ports::{Digests, Following, FromPrimary, IssuerAsked, Log, WanError};
 
@@ -240,8 +240,8 @@ struct Reader {
 impl Reader {
     async fn read(mut self, primary: &dyn FromPrimary, known: &Datacenter, from: Cursor, reads: FeatureLevel) {
         let reason = match self.items(primary, known, from, reads).await {
-            Ok(()) => "the primary ended the stream".to_owned(),
-            Err(error) => error.to_string(),
+            Ok(()) => StreamError::Other("the primary ended the stream".into()),
+            Err(error) => StreamError::Wan(error),
         };
         self.send(Input::Ended(self.table, reason)).await;
     }

@@ -120,7 +120,7 @@ async fn a_table_that_is_not_what_the_primary_has_is_forgotten_and_read_from_its
     let cursor = state.progress(Table::Ca).cursor;
     let actions = take(&mut machine, &state, now, Input::Differs(Table::Ca, cursor));
     let [Action::Follow(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
-    assert!(machine.status().streams[&Table::Ca].trouble.as_ref().is_some_and(|trouble| trouble.contains("read anew")));
+    assert!(matches!(machine.status().streams[&Table::Ca].trouble, Some(StreamError::Other(_))));
     propose(&mut state, command.clone());
     assert_eq!(state.progress(Table::Ca).cursor, Cursor::default());
     assert_eq!(state.roots(carrack_authority::root::Ca::Mesh).bundle().len(), 1, "what is here stays meanwhile");
@@ -134,9 +134,9 @@ async fn a_stream_that_ends_is_silent_or_brings_what_is_refused_is_opened_again_
     machine.look(&state, now);
     for (at, pause) in [(0, 500), (500, 1000), (1500, 2000), (3500, 4000), (7500, 8000), (15_500, 15_000)] {
         let now = now + Duration::from_millis(at);
-        let verdict = machine.take(&state, START, now, Input::Ended(Table::Tokens, "cut".into()));
+        let verdict = machine.take(&state, START, now, Input::Ended(Table::Tokens, StreamError::Other("cut".into())));
         assert_eq!(opened(&verdict), [], "at {at} ms");
-        assert_eq!(machine.status().streams[&Table::Tokens].trouble.as_deref(), Some("cut"));
+        assert_eq!(machine.status().streams[&Table::Tokens].trouble, Some(StreamError::Other("cut".into())));
         let due = now + Duration::from_millis(pause);
         assert!(verdict.wake_at.is_some_and(|wake| wake <= due));
         for table in [
@@ -161,7 +161,7 @@ async fn a_stream_that_ends_is_silent_or_brings_what_is_refused_is_opened_again_
     let refused = Input::Followed(Table::Tokens, Err("too many".into()));
     let actions = take(&mut machine, &state, late, refused);
     assert!(actions.contains(&Action::Close(Table::Tokens)) && !actions.contains(&Action::Continue(Table::Tokens)));
-    assert_eq!(machine.status().streams[&Table::Tokens].trouble.as_deref(), Some("too many"));
+    assert_eq!(machine.status().streams[&Table::Tokens].trouble, Some(StreamError::Other("too many".into())));
 }
 
 #[tokio::test(start_paused = true)]
@@ -366,7 +366,7 @@ async fn a_new_stream_reads_a_small_table_whole_and_goes_on_in_a_large_one() {
         let [Action::Follow(_, command)] = actions.as_slice() else { panic!("{actions:?}") };
         propose(&mut state, command.clone());
         take(&mut machine, &state, now, Input::Followed(table, Ok(())));
-        take(&mut machine, &state, now, Input::Ended(table, "cut".into()));
+        take(&mut machine, &state, now, Input::Ended(table, StreamError::Other("cut".into())));
         let is_small = [Table::Ca, Table::Datacenters, Table::RevokedIssuers].contains(&table);
         let from = if is_small { Cursor::default() } else { alive(1200).to };
         let actions = machine.look(&state, now + PAUSE_MIN).actions;

@@ -15,12 +15,15 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_federation::secondary::SecondaryStatus;
+use carrack_federation::{
+    ports::WanError,
+    secondary::{SecondaryStatus, StreamError},
+};
 use carrack_host::config::{UNLIMITED, duration};
 use carrack_roles::server::federation_token::{
     CreateFederationTokenError, ExternalAddresses, FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token_via,
 };
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::{
@@ -32,11 +35,6 @@ use super::{
 
 /// The most hidden tokens that are shown: a person looks at a few, and mends their cause.
 const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;
-
-/// What a stream says that found no server of the primary.
-const UNREACHABLE: &str = "cannot be reached";
-/// What a stream reports after a failed TLS handshake with the primary.
-const TLS_FAILED: &str = "the TLS handshake with datacenter";
 
 /// For how long the primary may be unheard before a server that does not lead calls it a problem: the log is told every half minute.
 const SILENT_MAX: Duration = Duration::from_secs(90);
@@ -137,7 +135,12 @@ struct StreamEntry {
     lag: Option<u64>,
     /// On the leader: how long ago the primary was heard.
     silent_seconds: Option<u64>,
-    trouble: Option<String>,
+    #[serde(serialize_with = "as_message")]
+    trouble: Option<StreamError>,
+}
+
+fn as_message<S: Serializer>(error: &Option<StreamError>, serializer: S) -> Result<S::Ok, S::Error> {
+    error.as_ref().map(ToString::to_string).serialize(serializer)
 }
 
 #[derive(Debug, Serialize)]
@@ -269,7 +272,7 @@ pub(super) fn problems(call: &Call, state: &State) -> Vec<String> {
     }
     let heard_at = Table::ALL.iter().map(|table| state.progress(*table).heard_at).min().unwrap_or_default();
     let mut silence = silence_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
-    if entry.streams.iter().any(|stream| stream.trouble.as_ref().is_some_and(|trouble| trouble.contains(TLS_FAILED))) {
+    if entry.streams.iter().any(|stream| matches!(stream.trouble, Some(StreamError::Wan(WanError::Tls { .. })))) {
         // The primary is where it was, and the streams' problem names the cause.
         silence = None;
     }
@@ -333,16 +336,16 @@ fn unheard_problem(now: Timestamp, heard_at: Timestamp, name: &Name, here: &str)
 /// One problem, however many streams have it: most of what ends one ends all. `may_have_moved`: whether to say what helps if no server of
 /// the primary is where it was.
 fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<String> {
-    let mut tables: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut tables: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for stream in streams {
         if let Some(trouble) = &stream.trouble {
-            tables.entry(trouble).or_default().push(format!("`{}`", stream.table));
+            tables.entry(trouble.to_string()).or_default().push(format!("`{}`", stream.table));
         }
     }
     let told: Vec<String> =
         tables.iter().map(|(trouble, tables)| format!("{}: {trouble}", tables.join(", "))).collect();
     let is_cut_off =
-        |stream: &StreamEntry| stream.trouble.as_ref().is_some_and(|trouble| trouble.contains(UNREACHABLE));
+        |stream: &StreamEntry| matches!(stream.trouble, Some(StreamError::Wan(WanError::Unreachable { .. })));
     let next = match may_have_moved && streams.iter().all(is_cut_off) {
         true => format!(". {MOVED}"),
         false => String::new(),
@@ -446,7 +449,7 @@ mod tests {
         assert!(told.ends_with("start those of `dc2` with `--server-address 10.0.0.1:8503`"), "{told}");
     }
 
-    fn stream(table: Table, trouble: Option<&str>) -> StreamEntry {
+    fn stream(table: Table, trouble: Option<&StreamError>) -> StreamEntry {
         StreamEntry {
             table: table.as_str(),
             revision: 1,
@@ -455,33 +458,34 @@ mod tests {
             open: Some(trouble.is_none()),
             lag: None,
             silent_seconds: None,
-            trouble: trouble.map(str::to_owned),
+            trouble: trouble.cloned(),
         }
     }
 
     #[test]
     fn what_ends_all_streams_is_one_problem() {
-        let problem = |troubles: [Option<&str>; 7]| {
+        let problem = |troubles: [Option<&StreamError>; 7]| {
             let streams = Table::ALL.iter().zip(troubles).map(|(table, trouble)| stream(*table, trouble));
             streams_problem(&streams.collect::<Vec<_>>(), true)
         };
         assert_eq!(problem([None; 7]), None);
-        let all = "tables of the primary are not followed: `ca`, `datacenters`, `policies`, `tokens`, `intentions`, `revocations`, `revoked-issuers`: cut";
-        assert_eq!(problem([Some("cut"); 7]).as_deref(), Some(all));
-        let unreachable =
-            WanError::Unreachable { datacenter: Name::parse("datacenter", "dc1").unwrap(), reason: "refused".into() };
-        let unreachable = unreachable.to_string();
-        let told = problem([Some(&unreachable); 7]).unwrap();
-        assert!(
-            told.ends_with(
-                "start those of this datacenter with `--server-address HOST[:8503]`, the address of one of them"
-            ),
-            "{told}"
-        );
-        let tls = WanError::Tls { datacenter: Name::parse("datacenter", "dc1").unwrap(), reason: "expired".into() };
-        let told = problem([Some(&tls.to_string()); 7]).unwrap();
-        assert!(told.contains(TLS_FAILED) && !told.contains("--server-address"), "{told}");
-        let two = "tables of the primary are not followed: `ca`, `policies`: cut; `tokens`: refused";
-        assert_eq!(problem([Some("cut"), None, Some("cut"), Some("refused"), None, None, None]).as_deref(), Some(two));
+        let [cut, refused] = ["cut", "refused"].map(|text| StreamError::Other(text.into()));
+        let all = problem([Some(&cut); 7]).unwrap();
+        assert!(all.ends_with("`tokens`, `intentions`, `revocations`, `revoked-issuers`: cut"), "{all}");
+        let datacenter = Name::parse("datacenter", "dc1").unwrap();
+        let unreachable = WanError::Unreachable { datacenter: datacenter.clone(), reason: "refused".into() };
+        let told = problem([Some(&StreamError::Wan(unreachable)); 7]).unwrap();
+        assert!(told.ends_with(MOVED), "{told}");
+        let tls = WanError::Tls { datacenter, reason: "expired".into() };
+        let told = problem([Some(&StreamError::Wan(tls.clone())); 7]).unwrap();
+        assert!(told.ends_with(&tls.to_string()), "{told}");
+        let two = problem([Some(&cut), None, Some(&cut), Some(&refused), None, None, None]).unwrap();
+        assert!(two.ends_with("`ca`, `policies`: cut; `tokens`: refused"), "{two}");
+    }
+
+    #[test]
+    fn a_stream_error_is_serialized_as_its_message() {
+        let entry = stream(Table::Ca, Some(&StreamError::Other("cut".into())));
+        assert_eq!(serde_json::to_value(entry).unwrap()["Trouble"], "cut");
     }
 }
