@@ -66,6 +66,8 @@ pub(super) enum Trouble {
         what: String,
         /// What it said.
         why: String,
+        /// Whether the request fails unless the token may create the mount.
+        needs_mount: bool,
     },
     /// It refuses what was asked.
     #[error("it refuses {what}: {why}")]
@@ -74,6 +76,8 @@ pub(super) enum Trouble {
         what: String,
         /// What it said.
         why: String,
+        /// Whether the response is a 404 without an error message, which is how Vault returns an empty list.
+        is_empty_list: bool,
     },
 }
 
@@ -91,6 +95,11 @@ impl Asked<'_> {
     /// Whether credentials are shown for a token.
     fn is_login(&self) -> bool {
         self.token.is_none() && self.path.starts_with("auth/")
+    }
+
+    /// Whether a 403 response means that the mount must be created. The certificates of an existing mount are public.
+    fn needs_mount(&self) -> bool {
+        self.path.starts_with("sys/mounts/") || (self.method == Method::GET && self.path.ends_with("/json"))
     }
 }
 
@@ -120,13 +129,14 @@ impl Connection {
         let body = body_of(answer, ANSWER_BYTES_MAX).await.map_err(Trouble::Away)?;
         let read = serde_json::from_slice::<Value>(&body);
         let what = || format!("{} {}", asked.method, asked.path);
-        let why = || {
+        let message = || {
             let errors = read.as_ref().ok().and_then(|body| body["errors"].as_array());
             let errors = errors.into_iter().flatten().filter_map(Value::as_str);
             let errors = errors.map(str::trim).collect::<Vec<_>>().join("; ");
             let shown: String = errors.chars().filter(|it| !it.is_control()).take(SHOWN_CHARACTERS).collect();
-            if shown.is_empty() { format!("status {status}") } else { shown }
+            (!shown.is_empty()).then_some(shown)
         };
+        let why = || message().unwrap_or_else(|| format!("status {status}"));
         match status {
             204 => Ok(Value::Null),
             200..=299 => {
@@ -135,11 +145,13 @@ impl Connection {
             403 if asked.is_login() || why().contains("invalid token") => {
                 Err(Trouble::Unknown { what: what(), why: why() })
             }
-            403 => Err(Trouble::Forbidden { what: what(), why: why() }),
+            403 => Err(Trouble::Forbidden { what: what(), why: why(), needs_mount: asked.needs_mount() }),
             412 => Err(Trouble::Away(format!("its replica has not caught up with the active server ({})", why()))),
             429 => Err(Trouble::Away("it limits the rate of requests: they are tried again".into())),
             503 => Err(Trouble::Away(format!("it is sealed or not ready ({}): an operator of it unseals it", why()))),
-            _ => Err(Trouble::Refused { what: what(), why: why() }),
+            _ => {
+                Err(Trouble::Refused { what: what(), why: why(), is_empty_list: status == 404 && message().is_none() })
+            }
         }
     }
 

@@ -131,12 +131,12 @@ impl VaultProvider {
     /// A policy stands last, on lines of its own, to be copied.
     fn failed(&self, trouble: &Trouble) -> ProviderError {
         let place = self.settings.place();
-        let Trouble::Forbidden { what, .. } = trouble else { return self.refused(format!("{trouble} at {place}")) };
+        let Trouble::Forbidden { needs_mount, .. } = trouble else {
+            return self.refused(format!("{trouble} at {place}"));
+        };
         // Before it has a root there, one may have to be generated.
         let makes_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-        // A mount shows its certificates to everybody: where that is forbidden there is none.
-        let makes_mount = what.contains(" sys/mounts/") || (what.starts_with("GET ") && what.ends_with("/json"));
-        let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount };
+        let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount: *needs_mount };
         self.refused(format!("{trouble} at {place}; this policy allows what is needed:\n{}\n", needs.policy()))
     }
 
@@ -180,8 +180,9 @@ impl VaultProvider {
     async fn issuers(&self) -> Result<Vec<(String, bool)>, Trouble> {
         // Many load balancers reject the `LIST` method.
         let listed = match self.ask(Method::GET, &self.mount("issuers?list=true"), None).await {
-            // Vault responds to an empty list with a 404 that has no error message.
-            Err(Trouble::Refused { why, .. }) if is_absent(&why) || why == "status 404" => return Ok(Vec::new()),
+            Err(Trouble::Refused { why, is_empty_list, .. }) if is_empty_list || is_absent(&why) => {
+                return Ok(Vec::new());
+            }
             listed => listed?,
         };
         let (ids, about) = (listed["data"]["keys"].as_array(), &listed["data"]["key_info"]);
@@ -324,7 +325,7 @@ impl VaultProvider {
         let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount };
         let body = json!({ "paths": needs.paths() });
         let answer = match self.ask(Method::POST, "sys/capabilities-self", Some(&body)).await {
-            Err(Trouble::Forbidden { what, why }) if !self.session.knows_itself().await => {
+            Err(Trouble::Forbidden { what, why, .. }) if !self.session.knows_itself().await => {
                 Err(Trouble::Unknown { what, why })
             }
             answer => answer,
@@ -361,7 +362,7 @@ impl VaultProvider {
 
 /// Certificates are checked as those of the configuration's `RootCert` are; here they are the mount's.
 fn of_mount(error: &SuppliedError) -> String {
-    error.to_string().replace("of RootCert", "of its chain").replace("RootCert", "its chain")
+    error.to_string().replace("RootCert", "its chain")
 }
 
 /// Vault answers with status 500 where there is no such issuer.
