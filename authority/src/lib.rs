@@ -28,6 +28,7 @@ pub mod root;
 pub mod rotation;
 pub mod service_names;
 pub mod spiffe;
+pub mod stable_text;
 pub mod state;
 pub mod time;
 pub mod traffic;

@@ -11,6 +11,7 @@ use crate::{
     intention::{DestinationKey, Party},
     root::Ca,
     spiffe::Name,
+    stable_text::{BOOTSTRAP_NOT_ALLOWED, NOT_FOUND_SUFFIX, PERMISSION_DENIED, REVISION_CHANGED, REVISION_EXPECTED},
     time::Timestamp,
 };
 
@@ -150,7 +151,7 @@ pub enum Rejection {
     #[error("this datacenter is bootstrapped already")]
     AlreadyBootstrapped,
     /// Somebody was faster.
-    #[error("{what} has changed: revision {expected} was expected, it has {found}")]
+    #[error("{what} {REVISION_CHANGED}{expected}{REVISION_EXPECTED}, it has {found}")]
     Conflict {
         /// The record or table.
         what: String,
@@ -160,7 +161,7 @@ pub enum Rejection {
         found: Revision,
     },
     /// The record is not there.
-    #[error("{what} not found")]
+    #[error("{what}{NOT_FOUND_SUFFIX}")]
     NotFound {
         /// What was looked for.
         what: String,
@@ -275,14 +276,14 @@ pub enum Rejection {
         reason: String,
     },
     /// The grant does not hold for the identity.
-    #[error("Permission denied: {reason}")]
+    #[error("{PERMISSION_DENIED}{reason}")]
     GrantRefused {
         /// Why.
         reason: String,
     },
     /// ACLs were bootstrapped before.
     #[error(
-        "Permission denied: ACL bootstrap no longer allowed (reset index: {reset_index}); if every management token is lost, write \
+        "{PERMISSION_DENIED}{BOOTSTRAP_NOT_ALLOWED} (reset index: {reset_index}); if every management token is lost, write \
          {reset_index} into the file acl-bootstrap-reset in the data directory of this server, and ask it again"
     )]
     AclBootstrapped {

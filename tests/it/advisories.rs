@@ -83,7 +83,8 @@ fn claims_that_are_no_names_give_neither_a_service_nor_a_node() {
         for (name, team) in bad.clone() {
             let refused = login(path, name, team);
             assert_eq!(refused.status, 403, "{path} {name:?} {team:?}: {}", refused.body);
-            assert!(refused.body.contains("no binding rule of the auth method `platform`"), "{}", refused.body);
+            assert_eq!(refused.header("x-carrack-error-code"), Some("permission_denied"), "{}", refused.body);
+            assert!(refused.body.contains("`carrack acl binding-rule"), "{}", refused.body);
             assert!(!refused.body.contains(char::is_control), "{name:?} {team:?}: {:?}", refused.body);
         }
         assert_eq!(login(path, "web", "shop").status, 200, "{path}");

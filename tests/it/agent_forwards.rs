@@ -60,7 +60,7 @@ fn an_agent_has_its_servers_answer_what_it_does_not_know() {
     cluster.server("a").kill();
     wait::until("the agent to say that it reaches no server", || {
         let answer = client.send("GET", "/v1/acl/policies", None)?;
-        let is_told = answer.status == 503 && answer.body.contains("this agent reaches none");
+        let is_told = answer.status == 503 && answer.header("x-carrack-error-reason") == Some("no_server_reachable");
         wait::holds(is_told, || format!("{} {}", answer.status, answer.body))
     });
 }

@@ -301,7 +301,8 @@ fn any_server_answers_for_any_datacenter_and_writes_for_all_of_them() {
     );
     let nowhere = send(&here, &primary.token, "GET", "/v1/acl/tokens?dc=dc9");
     assert_eq!(nowhere.status, 500);
-    assert_eq!(nowhere.body, "No path to datacenter `dc9`; known are dc1, dc2");
+    assert_eq!(nowhere.header("x-carrack-error-code"), Some("no_path_to_datacenter"));
+    assert!(nowhere.body.contains("`dc9`") && nowhere.body.contains("dc1, dc2"), "{}", nowhere.body);
 
     let policy = json!({"Name": "readers", "Rules": "operator = \"read\""});
     let made = there.with_token(&primary.token).send("PUT", "/v1/acl/policy", Some(&policy)).expect("an answer");

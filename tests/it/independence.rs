@@ -132,11 +132,7 @@ async fn a_secondary_that_is_cut_off_for_too_long_honours_its_own_tokens_alone_u
     for path in ["/v1/agent/connect/ca/leaf/api", "/v1/acl/token/self", "/v1/carrack/status"] {
         let refused = send(&global, "GET", path).await?;
         assert_eq!(refused.status, 403, "{path}: {}", refused.body);
-        assert!(
-            refused.body.contains("no contact with the primary for longer than acl.token_staleness_max"),
-            "{}",
-            refused.body
-        );
+        assert!(refused.body.contains("acl.token_staleness_max"), "{}", refused.body);
     }
     let leaf = send(&local, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);

@@ -20,6 +20,9 @@ fn login(server: &Server, token: &str) -> Answer {
 #[track_caller]
 fn assert_refused(answer: &Answer, status: u16, words: &str) {
     assert!(answer.status == status && answer.body.contains(words), "{words}: {} {}", answer.status, answer.body);
+    if status == 503 {
+        assert_eq!(answer.header("x-carrack-error-reason"), Some("platform_unavailable"), "{}", answer.body);
+    }
 }
 
 /// Whether any file below holds these bytes.

@@ -15,6 +15,7 @@ use crate::{
     levels::{NAMESPACE_CLEANUP, NAMESPACES},
     outcome::{Rejection, WatchKey},
     spiffe::{DEFAULT_NAMESPACE, Name},
+    stable_text::NAMESPACE_PREFIX,
     time::Timestamp,
 };
 
@@ -51,7 +52,7 @@ impl State {
         match self.namespace(name) {
             _ if self.has_namespace(name) => Ok(()),
             Some(_) => Err(check::invalid(format!("the namespace `{name}`"), "it is deleted")),
-            None => Err(check::not_found(format!("namespace `{name}`"))),
+            None => Err(check::not_found(format!("{NAMESPACE_PREFIX}{name}`"))),
         }
     }
 

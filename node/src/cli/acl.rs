@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use carrack_api::http::parameters::BOOTSTRAP_SECRET;
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_roles::server::error_reason::ErrorReason;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -249,7 +250,7 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
             .read(&token_route("self"), &[])
             .await
             .map_err(|error| match error {
-                CliError::Refused { text, .. } if text == "ACL not found" => CliError::Absent {
+                CliError::Refused { reason: Some(ErrorReason::TokenNotFound), .. } => CliError::Absent {
                     what: format!(
                         "nothing is deleted: the argument is neither the accessor id of a token{within} nor its secret"
                     ),

@@ -1,6 +1,7 @@
 //! `carrack ca config`: the CA's configuration, read, changed and written back as a whole.
 
 use carrack_authority::x509::pem::CERTIFICATE;
+use carrack_roles::server::error_reason::ErrorReason;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -258,8 +259,7 @@ pub(super) async fn change_configuration(
 
 /// Whether somebody was faster. Any other conflict is an answer: after a rollback the same change would begin the next rotation.
 fn is_outdated(error: &CliError) -> bool {
-    let is_of_revision = |text: &str| text.contains("has changed: revision ") && text.contains(" was expected");
-    matches!(error, CliError::Refused { status: 409, text, .. } if is_of_revision(text))
+    matches!(error, CliError::Refused { reason: Some(ErrorReason::RevisionMismatch), .. })
 }
 
 /// What is written: the configuration as it was read, with the changes in it.
@@ -320,8 +320,6 @@ pub(super) fn is_key(text: &str, key: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{id::Revision, outcome::Rejection};
-
     use super::*;
 
     #[test]
@@ -368,14 +366,11 @@ mod tests {
 
     #[test]
     fn a_change_is_tried_again_after_another_change_and_not_after_a_rollback() {
-        let refused = |status, text: &str| {
+        let is_retried = |reason| {
             let (address, request) = ("http://server".into(), format!("PUT {CONFIGURATION}"));
-            is_outdated(&CliError::Refused { address, request, status, text: text.into() })
+            is_outdated(&CliError::Refused { address, request, status: 409, reason, text: String::new() })
         };
-        let outdated =
-            Rejection::Conflict { what: "the CA configuration".into(), expected: Revision(7), found: Revision(9) };
-        assert!(refused(409, &outdated.to_string()));
-        let rolled_back = "rotation 9, which this change began, was rolled back before it activated its root";
-        assert!(!refused(409, rolled_back) && !refused(400, &outdated.to_string()));
+        assert!(is_retried(Some(ErrorReason::RevisionMismatch)));
+        assert!(!is_retried(None));
     }
 }

@@ -7,7 +7,12 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
 };
-use reqwest::{Method, Response, StatusCode, header::HeaderMap, redirect::Policy};
+use carrack_roles::server::error_reason::{ERROR_REASON, ErrorReason};
+use reqwest::{
+    Method, Response, StatusCode,
+    header::{HeaderMap, HeaderValue},
+    redirect::Policy,
+};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -256,17 +261,19 @@ impl Client {
             // Recorded, and not done: no command may take it for done.
             StatusCode::ACCEPTED => Err(CliError::NotYet { text: not_yet(&request, &body) }),
             status if status.is_success() => Ok((headers, body)),
-            status => Err(self.refused(request, status, &body)),
+            status => Err(self.refused(request, status, &headers, &body)),
         }
     }
 
-    fn refused(&self, request: String, status: StatusCode, body: &[u8]) -> CliError {
+    fn refused(&self, request: String, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> CliError {
         let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]);
         let text = match text.trim() {
             "" => status.canonical_reason().unwrap_or("no reason given").to_owned(),
             text => over_lines(text),
         };
-        CliError::Refused { address: self.address().into(), request, status: status.as_u16(), text }
+        let status = status.as_u16();
+        let reason = ErrorReason::from_response(headers.get(ERROR_REASON).map(HeaderValue::as_bytes), status, &text);
+        CliError::Refused { address: self.address().into(), request, status, reason, text }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::{error::Error, io, path::PathBuf};
 
-use carrack_api::http::error::HttpError;
 use carrack_assembly::{AgentStartError, StartError};
 use carrack_host::{
     config::ConfigError,
@@ -11,7 +10,7 @@ use carrack_host::{
     terminal_text::{multi_line, single_line, with_indentation},
 };
 use carrack_raft::error_chain::{chain_of, find_cause, message_of};
-use carrack_roles::proxy::ProxyError;
+use carrack_roles::{proxy::ProxyError, server::error_reason::ErrorReason};
 
 use super::dev::DevError;
 
@@ -52,6 +51,8 @@ pub enum CliError {
         request: String,
         /// The HTTP status.
         status: u16,
+        /// The specific cause, if the CLI handles it specially.
+        reason: Option<ErrorReason>,
         /// What the server said.
         text: String,
     },
@@ -206,7 +207,7 @@ impl CliError {
                 AgentStartError::Directory(_) | AgentStartError::Join(_) => storage_advice(find_cause(&**error)?)?.into(),
                 _ => return None,
             },
-            Self::Unreachable { source, .. } if speaks_otherwise(&chain_of(source)) => {
+            Self::Unreachable { source, .. } if is_scheme_mismatch(source) => {
                 "something answers there, but with TLS where the address has none, or the other way round: write https:// for port 8501, and \
                  http:// for port 8500"
                     .into()
@@ -218,46 +219,7 @@ impl CliError {
                 Some(rustls::Error::InvalidCertificate(error)) => certificate_advice(error).into(),
                 _ => "is a server running there? Name another one with --http-addr or CARRACK_HTTP_ADDR".into(),
             },
-            // What an agent says of a server's route.
-            Self::Refused { status: 404, text, .. } if text.contains("not a recognized HTTP API endpoint") => {
-                "is it an agent? Give the address of a server with --http-addr or CARRACK_HTTP_ADDR".into()
-            }
-            Self::Refused { text, .. } if text.contains("ACL bootstrap no longer allowed") => {
-                "the management token was made already: use that one".into()
-            }
-            Self::Refused { text, .. } if text.contains("has to answer this, and this agent reaches none") => {
-                "the agent's log says why; ask a server itself with --http-addr or CARRACK_HTTP_ADDR".into()
-            }
-            Self::Refused { status: 403, text, .. } if text.contains("made on the machine of a server") => {
-                "run this command there, or show a server the secret of its data directory with --secret".into()
-            }
-            Self::Refused { status: 503, text, .. } if is_of_platform(text) => {
-                "the servers must reach the platform of this auth method, with valid credentials: fix that, or change the settings with \
-                 `carrack acl auth-method update`; then try again"
-                    .into()
-            }
-            Self::Refused { request, status: 500..=599, .. } if request.ends_with("/v1/carrack/status") => {
-                "ask another server with --http-addr or CARRACK_HTTP_ADDR, or try again".into()
-            }
-            Self::Refused { status: 403, text, .. } if text.starts_with("ACL not found: auth method") => {
-                "check the name: `carrack acl auth-method list` shows what exists".into()
-            }
-            // Whatever else is not found is no fault of the token.
-            Self::Refused { text, .. } if matches!(text.as_str(), "ACL not found" | "Permission denied: ACL not found") => {
-                "this token is unknown here: it is mistyped, deleted, or has ended; give another one with --token or CARRACK_TOKEN".into()
-            }
-            Self::Refused { text, .. } if text.contains("`carrack acl binding-rule test") => {
-                "run that command where there is a token with `acl:read`".into()
-            }
-            Self::Refused { request, status: 403, .. } if request.ends_with("/v1/acl/login") => {
-                "show another token with --bearer-token-file".into()
-            }
-            Self::Refused { text, .. } if text.starts_with("issuing is halted") => "`carrack ca status` says where it is halted".into(),
-            // Consul's fixed text. Other 5xx responses state their own remedy.
-            Self::Refused { text, .. } if *text == HttpError::NoLeader.to_string() => {
-                "a majority of the servers must run and reach each other; `carrack status` shows which do not".into()
-            }
-            Self::Refused { status, .. } => next_after(*status)?.into(),
+            Self::Refused { request, status, reason, .. } => refusal_advice(request, *status, *reason)?.into(),
             Self::NotUnderstood { .. } => "is that a carrack server, and of this version?".into(),
             Self::BrokenChain { .. } => "keep this output: a server rewrote its log, or answers were changed on the way".into(),
             _ => return None,
@@ -323,26 +285,53 @@ fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
     }
 }
 
-/// Whether TLS meets a port without it, or the other way round.
-pub(super) fn speaks_otherwise(reason: &str) -> bool {
-    let reason = reason.to_ascii_lowercase();
-    ["received corrupt message", "invalid http "].iter().any(|words| reason.contains(words))
+/// Whether the client uses TLS and the server does not, or the reverse.
+pub(super) fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
+    // reqwest does not expose hyper's parse errors as a type.
+    matches!(find_cause(error), Some(rustls::Error::InvalidMessage(_)))
+        || chain_of(error).to_ascii_lowercase().contains("invalid http ")
 }
 
-/// Whether a platform, which tells the servers who a workload is, has not answered them.
-fn is_of_platform(text: &str) -> bool {
-    text.starts_with("the keys at ") || text.starts_with("the auth method `")
-}
-
-fn next_after(status: u16) -> Option<&'static str> {
-    match status {
-        400 => Some("correct what the server names"),
-        401 | 403 => Some("give a token that may do this with --token or CARRACK_TOKEN"),
-        404 => Some("check the name; the `list` commands show what exists"),
-        429 => Some("the server limits requests: try again later"),
-        501 => Some("this server cannot do that yet"),
-        _ => None,
-    }
+/// The remedy for an error response. Most 5xx responses state their own.
+fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Option<&'static str> {
+    Some(match (reason, status) {
+        // An agent does not have all the routes of a server.
+        (Some(ErrorReason::UnknownRoute), _) => {
+            "is it an agent? Give the address of a server with --http-addr or CARRACK_HTTP_ADDR"
+        }
+        (Some(ErrorReason::BootstrapDone), _) => "the management token was made already: use that one",
+        (Some(ErrorReason::NoServerReachable), _) => {
+            "the agent's log says why; ask a server itself with --http-addr or CARRACK_HTTP_ADDR"
+        }
+        (Some(ErrorReason::BootstrapNotLocal), _) => {
+            "run this command there, or show a server the secret of its data directory with --secret"
+        }
+        (Some(ErrorReason::PlatformUnavailable), _) => {
+            "the servers must reach the platform of this auth method, with valid credentials: fix that, or change the settings with \
+             `carrack acl auth-method update`; then try again"
+        }
+        (_, 500..=599) if request.ends_with("/v1/carrack/status") => {
+            "ask another server with --http-addr or CARRACK_HTTP_ADDR, or try again"
+        }
+        (Some(ErrorReason::AuthMethodNotFound), _) => {
+            "check the name: `carrack acl auth-method list` shows what exists"
+        }
+        (Some(ErrorReason::TokenNotFound), _) => {
+            "this token is unknown here: it is mistyped, deleted, or has ended; give another one with --token or CARRACK_TOKEN"
+        }
+        (Some(ErrorReason::NoBindingRule), _) => "run that command where there is a token with `acl:read`",
+        (_, 403) if request.ends_with("/v1/acl/login") => "show another token with --bearer-token-file",
+        (Some(ErrorReason::Halted), _) => "`carrack ca status` says where it is halted",
+        (Some(ErrorReason::NoLeader), _) => {
+            "a majority of the servers must run and reach each other; `carrack status` shows which do not"
+        }
+        (_, 400) => "correct what the server names",
+        (_, 401 | 403) => "give a token that may do this with --token or CARRACK_TOKEN",
+        (_, 404) => "check the name; the `list` commands show what exists",
+        (_, 429) => "the server limits requests: try again later",
+        (_, 501) => "this server cannot do that yet",
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -358,63 +347,39 @@ mod tests {
             address: "http://127.0.0.1:8500".into(),
             request: "GET /v1/acl/tokens".into(),
             status: 403,
+            reason: None,
             text: "Permission denied".into(),
         };
-        assert_eq!(
-            refused.report(),
-            "error: the server at http://127.0.0.1:8500 refused GET /v1/acl/tokens with status 403: Permission denied\n  \
-             next: give a token that may do this with --token or CARRACK_TOKEN\n"
-        );
+        let report = refused.report();
+        let (error, next) = report.split_once("\n  next: ").unwrap();
+        assert!(error.starts_with("error: ") && error.ends_with("403: Permission denied"), "{report}");
+        assert!(error.contains("http://127.0.0.1:8500") && error.contains("GET /v1/acl/tokens"), "{report}");
+        assert!(next.contains("--token"), "{report}");
     }
 
     #[test]
-    fn the_advice_fits_what_was_refused() {
-        let next = |request: &str, status: u16, text: &str| {
-            let refused = CliError::Refused {
-                address: "http://127.0.0.1:8500".into(),
-                request: request.into(),
-                status,
-                text: text.into(),
-            };
-            refused.next().unwrap_or_default()
-        };
-        assert!(next("GET /v1/acl/tokens", 403, "ACL not found").contains("this token is unknown here"));
-        let login = "POST /v1/acl/login";
-        for (request, status, text, advice) in [
-            ("GET /v1/acl/policy/name/x", 404, "ACL not found: no policy has this name", "check the name; the `list`"),
-            (login, 403, "ACL not found: auth method \"gitlb\" not found", "`carrack acl auth-method list`"),
-            (login, 503, "the keys at https://idp cannot be asked for: timed out", "must reach the platform"),
-            (
-                login,
-                503,
-                "the auth method `k8s` cannot ask the Kubernetes API server: it is off",
-                "must reach the platform",
-            ),
-            (login, 503, "No cluster leader", "a majority of the servers"),
-            ("GET /v1/carrack/status", 503, "No cluster leader", "ask another server"),
-            (
-                "GET /v1/carrack/status",
-                503,
-                "a server has to answer this, and this agent reaches none: silence",
-                "ask a server itself",
-            ),
-            (
-                "PUT /v1/acl/bootstrap",
-                403,
-                "Permission denied: the first management token is made on the machine of a server: run `carrack acl bootstrap` there",
-                "run this command there",
-            ),
+    fn the_advice_depends_on_the_reason_and_the_status() {
+        let (tokens, login, health) = ("GET /v1/acl/tokens", "POST /v1/acl/login", "GET /v1/carrack/status");
+        for (request, status, reason, advice) in [
+            (tokens, 403, Some(ErrorReason::TokenNotFound), "mistyped"),
+            (tokens, 404, None, "`list`"),
+            (login, 403, Some(ErrorReason::AuthMethodNotFound), "`carrack acl auth-method list`"),
+            (login, 403, Some(ErrorReason::NoBindingRule), "`acl:read`"),
+            (login, 403, None, "--bearer-token-file"),
+            (login, 503, Some(ErrorReason::PlatformUnavailable), "`carrack acl auth-method update`"),
+            (login, 503, Some(ErrorReason::NoLeader), "majority"),
+            (health, 503, Some(ErrorReason::NoLeader), "another server"),
+            (health, 503, Some(ErrorReason::NoServerReachable), "agent's log"),
+            ("PUT /v1/acl/bootstrap", 403, Some(ErrorReason::BootstrapNotLocal), "--secret"),
         ] {
-            let next = next(request, status, text);
-            assert!(next.contains(advice), "{text}: {next}");
+            let next = refusal_advice(request, status, reason).unwrap();
+            assert!(next.contains(advice), "{reason:?}: {next}");
         }
     }
 
     #[test]
     fn only_a_missing_leader_gets_advice_about_the_leader() {
-        let text = "too few servers have free space".into();
-        let refused = CliError::Refused { address: "a".into(), request: "PUT /v1/acl/token".into(), status: 503, text };
-        assert_eq!(refused.next(), None);
+        assert_eq!(refusal_advice("PUT /v1/acl/token", 503, None), None);
     }
 
     #[test]

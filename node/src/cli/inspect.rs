@@ -209,6 +209,6 @@ mod tests {
         let cut = self_signed().der()[..100].to_vec();
         assert!(Certificate::read(&cut).is_err());
         let error = Certificate::read_all("a.pem", b"nothing").expect_err("no certificate");
-        assert_eq!(error.to_string(), "a.pem cannot be used: it holds no certificate in PEM");
+        assert!(matches!(&error, CliError::Certificate { what, .. } if what == "a.pem"), "{error}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use carrack_roles::server::error_reason::ErrorReason;
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,8 +19,6 @@ use super::{
 };
 
 const ROUTE: &str = "/v1/connect/intentions";
-/// How a server's answer begins when there is no such intention.
-const NOT_FOUND: &str = "Intention not found";
 const EXPLAIN_ROUTE: &str = "/v1/carrack/intention/explain";
 
 /// Decides which service may reach which.
@@ -193,7 +192,7 @@ impl PairArgs {
     /// Deletes the intention. A server takes it for done, too, when there was none.
     async fn delete(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match client.read(&format!("{ROUTE}/exact"), &self.query()).await {
-            Err(CliError::Refused { status: 404, text, .. }) if text.starts_with(NOT_FOUND) => {
+            Err(CliError::Refused { reason: Some(ErrorReason::IntentionNotFound), .. }) => {
                 return Err(self.absent(client).await);
             }
             read => drop(read?),

@@ -350,7 +350,7 @@ mod tests {
         let csr = Csr::new(&key, &identity("web")).expect("a CSR");
         let other = rcgen::KeyPair::generate().expect("a key");
         let error = csr.check(&signed(&other, &identity("web")), &identity("web")).expect_err("another key");
-        assert_eq!(error.to_string(), "the server's answer cannot be used: the leaf is for another key");
+        assert!(matches!(&error, CliError::Certificate { why, .. } if why.contains("key")), "{error}");
         let own = rcgen::KeyPair::from_pem(&key.to_pem()).expect("the same key");
         assert!(csr.check(&signed(&own, &identity("db")), &identity("web")).is_err());
     }

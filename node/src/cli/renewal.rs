@@ -1,6 +1,6 @@
 //! `carrack leaf get --renew`: the command stays, and the files stay fresh. When a leaf is renewed, agents and servers decide by the same rule.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_authority::{
     id::Serial,
@@ -20,7 +20,7 @@ use carrack_host::{
     machine::{MachineClock, MachineEntropy},
     telemetry::hardening::harden_process,
 };
-use carrack_raft::{error_chain::chain_of, ports::WallClock};
+use carrack_raft::{error_chain::find_cause, ports::WallClock};
 use carrack_roles::agent::leaf_cache::renewal_of;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
@@ -28,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{
     api::Roots,
     client::Client,
-    error::{CliError, speaks_otherwise},
+    error::{CliError, is_scheme_mismatch},
     leaf::LeafGetArgs,
     run::start_logs,
 };
@@ -217,7 +217,7 @@ impl LeafFeed for ServerFeed<'_> {
     /// while no leaf has come: what was right once is right again.
     fn passes(error: &CliError) -> bool {
         match error {
-            CliError::Unreachable { source, .. } => !source.is_builder() && !is_of_settings(&chain_of(source)),
+            CliError::Unreachable { source, .. } => !source.is_builder() && !is_of_settings(source),
             CliError::NotYet { .. } => true,
             CliError::Refused { status, .. } => *status == 429 || *status >= 500,
             _ => false,
@@ -227,14 +227,22 @@ impl LeafFeed for ServerFeed<'_> {
 
 /// Whether a server answers, but not as the address or the CA file has it: TLS where none is expected or the other way round, or a certificate
 /// of somebody else. One that has ended or not begun is a matter of clocks, which are set right after a start.
-fn is_of_settings(reason: &str) -> bool {
-    let lower = reason.to_ascii_lowercase();
-    let is_of_clocks = ["expired", "not valid yet", "notvalidyet"].iter().any(|words| lower.contains(words));
-    !is_of_clocks && (lower.contains("invalid peer certificate") || speaks_otherwise(reason))
+fn is_of_settings(error: &(dyn Error + 'static)) -> bool {
+    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    match find_cause(error) {
+        Some(rustls::Error::InvalidCertificate(invalid)) => {
+            !matches!(invalid, Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. })
+        }
+        _ => is_scheme_mismatch(error),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
+    use rustls::{CertificateError, InvalidMessage};
+
     use super::{super::connection::Connection, *};
 
     /// Why nobody answers who has just gone.
@@ -250,16 +258,17 @@ mod tests {
     async fn a_wrong_setting_ends_the_command_and_a_server_that_is_away_does_not() {
         assert!(!ServerFeed::passes(&refusal(Some("a\nb")).await), "no header has a line end");
         assert!(ServerFeed::passes(&refusal(Some("a")).await));
-        for (reason, is_wrong) in [
-            ("client error: invalid peer certificate: UnknownIssuer", true),
-            ("invalid peer certificate: certificate not valid for name \"a\"", true),
-            ("invalid peer certificate: certificate expired: verification time 5", false),
-            ("invalid peer certificate: certificate not valid yet", false),
-            ("received corrupt message of type InvalidContentType", true),
-            ("invalid HTTP version parsed", true),
-            ("connection refused", false),
+        let tls = |error: rustls::Error| io::Error::other(io::Error::new(io::ErrorKind::InvalidData, error));
+        for (error, is_wrong) in [
+            (tls(CertificateError::UnknownIssuer.into()), true),
+            (tls(CertificateError::NotValidForName.into()), true),
+            (tls(CertificateError::Expired.into()), false),
+            (tls(CertificateError::NotValidYet.into()), false),
+            (tls(InvalidMessage::InvalidContentType.into()), true),
+            (io::Error::other("invalid HTTP version parsed"), true),
+            (io::ErrorKind::ConnectionRefused.into(), false),
         ] {
-            assert_eq!(is_of_settings(reason), is_wrong, "{reason}");
+            assert_eq!(is_of_settings(&error), is_wrong, "{error}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `carrack ca rotate|pause|resume|schedule`: the rotation of the root.
 
 use carrack_api::http::span;
+use carrack_authority::stable_text::FORCE_ACTIVATE;
 use clap::Args;
 use serde_json::{Map, Value, json};
 
@@ -75,7 +76,7 @@ pub(super) async fn rotate(
             return Ok(());
         }
         // Not what the command itself has just done.
-        let whom = rotation.waits.iter().filter(|wait| !wait.contains("--force-activate"));
+        let whom = rotation.waits.iter().filter(|wait| !wait.contains(FORCE_ACTIVATE));
         let without = whom.map(|wait| format!("  without: {}", visible(wait)));
         let cut_off = rotation.cut_off_if_forced.iter().map(|who| format!("  cut off: {}", visible(who)));
         return without.chain(cut_off).try_for_each(|line| output.line(&line));

@@ -176,7 +176,7 @@ async fn what_is_no_token_is_refused_with_its_reason() {
             400,
             "a templated policy lacks the variable",
         ),
-        (json!({ "Namespace": "team" }), 400, "Namespace `team` does not exist: `carrack namespace create` makes one"),
+        (json!({ "Namespace": "team" }), 400, "Namespace `team`"),
         (json!({ "Polices": [] }), 400, "Request decode failed: the token has the unknown field `Polices`"),
         (json!({ "Description": "a".repeat(513) }), 400, "token description"),
         (json!([]), 400, "Request decode failed: the token must be an object"),
@@ -197,9 +197,9 @@ async fn two_tokens_never_share_an_accessor_or_a_secret() {
     datacenter.put("/v1/acl/token").managed().json(&body).ok().await;
     let other_secret = json!({ "AccessorID": ABSENT, "SecretID": "6f1f9f34-8a52-4c0b-9c5e-2f6a3c1d7e91" });
     let same = datacenter.put("/v1/acl/token").managed().json(&other_secret).expect(400).await;
-    assert_eq!(same.text, "Invalid Token: AccessorID is already in use");
+    same.assert_error("bad_request", "AccessorID");
     let same = datacenter.put("/v1/acl/token").managed().json(&json!({ "SecretID": SECRET })).expect(400).await;
-    assert_eq!(same.text, "Invalid Token: SecretID is already in use");
+    same.assert_error("bad_request", "SecretID");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -235,7 +235,7 @@ async fn a_policy_is_made_read_changed_and_deleted() {
     assert_eq!((list[0]["Name"].as_str(), list[1].get("Rules")), (Some("global-management"), None));
 
     let same = datacenter.put("/v1/acl/policy").managed().json(&body).expect(400).await;
-    assert_eq!(same.text, "Invalid Policy: A Policy with Name \"web\" already exists");
+    same.assert_error("bad_request", "\"web\" already exists");
     let changed = json!({ "ID": made["ID"], "Name": "web2", "Rules": "", "Hash": made["Hash"] });
     let changed = datacenter.put(&path).managed().json(&changed).ok().await;
     assert_eq!((&changed["Name"], &changed["CreateIndex"]), (&json!("web2"), &made["CreateIndex"]));
@@ -327,7 +327,7 @@ async fn the_anonymous_token_has_the_rights_that_it_is_given() {
     datacenter.put(ANONYMOUS).managed().json(&anonymous).ok().await;
     datacenter.get("/v1/acl/policies").ok().await;
     let refused = datacenter.put("/v1/acl/token").json(&json!({})).expect(403).await;
-    assert_eq!(refused.text, "Permission denied: anonymous token lacks permission 'acl:write'");
+    refused.assert_error("permission_denied", "'acl:write'");
     let listed = datacenter.get("/v1/acl/tokens").managed().ok().await;
     assert_eq!(listed.as_array().unwrap().len(), 2, "anonymous and bootstrap: {listed}");
     // It has no secret, and nobody can make another one in its place.
@@ -340,7 +340,7 @@ async fn the_anonymous_token_has_the_rights_that_it_is_given() {
     datacenter.get("/v1/acl/policies").expect(403).await;
     // Also where any token is enough: without a right it is none.
     let refused = datacenter.get("/v1/namespaces").expect(403).await;
-    assert_eq!(refused.text, "Permission denied: anonymous token: this request needs a token");
+    refused.assert_error("permission_denied", "anonymous token");
 }
 
 /// Consul's: its rules are those of a policy among others.

@@ -82,11 +82,10 @@ async fn a_leaf_needs_a_token_that_may_be_the_service() {
     let datacenter = Datacenter::begin().await;
     let (secret, accessor) = datacenter.service_token("api").await;
     let refused = datacenter.get(PATH).token(&secret).expect(403).await;
-    let sentence =
-        format!("Permission denied: token with AccessorID '{accessor}' lacks permission 'service:write' on \"web\"");
-    assert_eq!(refused.text, sentence);
+    refused.assert_error("permission_denied", &accessor);
+    refused.assert_error("permission_denied", "'service:write' on \"web\"");
     let anonymous = datacenter.get(PATH).expect(403).await;
-    assert_eq!(anonymous.text, "Permission denied: anonymous token lacks permission 'service:write' on \"web\"");
+    anonymous.assert_error("permission_denied", "anonymous token");
     for name in ["we%20b", "..%2Fweb", "web%00", "w%C3%A9b", "web%27", &"a".repeat(129)] {
         datacenter.get(&format!("/v1/agent/connect/ca/leaf/{name}")).managed().expect(400).await;
     }

@@ -84,10 +84,10 @@ async fn consistency_modes_are_told_and_conflicts_refused() {
         assert_eq!(answered.header("x-consul-knownleader"), "true", "{query}");
     }
     let refused = datacenter.get("/v1/connect/ca/roots?stale&consistent").expect(400).await;
-    assert_eq!(refused.text, "Cannot specify ?stale with ?consistent, conflicting semantics.");
-    assert_eq!(refused.header("x-carrack-error-code"), "bad_request");
+    refused.assert_error("bad_request", "?consistent");
     let elsewhere = datacenter.get("/v1/connect/ca/roots?dc=other").expect(500).await;
-    assert_eq!(elsewhere.text, "No path to datacenter `other`; known are dc1");
+    elsewhere.assert_error("no_path_to_datacenter", "No path to datacenter `other`");
+    assert!(elsewhere.text.contains("dc1"), "{}", elsewhere.text);
     let about_one_machine = datacenter.get("/v1/agent/connect/ca/roots?dc=other").expect(400).await;
     assert!(about_one_machine.text.contains("`other`"), "{}", about_one_machine.text);
     datacenter.get("/v1/connect/ca/roots?index=x").expect(400).await;
@@ -124,7 +124,7 @@ async fn with_a_modify_index_the_configuration_is_replaced_only_as_it_was_read()
     datacenter.put(path).managed().json(&configuration).expect(200).await;
     configuration["Config"]["LeafCertTTL"] = json!("24h");
     let refused = datacenter.put(path).managed().json(&configuration).expect(409).await;
-    assert!(refused.text.starts_with("CA configuration has changed: revision"), "{}", refused.text);
+    assert_eq!((refused.code(), refused.reason()), ("conflict", "revision_mismatch"));
     assert_eq!(datacenter.get(path).managed().ok().await["Config"]["LeafCertTTL"], "48h");
     configuration["ModifyIndex"] = datacenter.get(path).managed().ok().await["ModifyIndex"].clone();
     datacenter.put(path).managed().json(&configuration).expect(200).await;

@@ -168,7 +168,8 @@ async fn the_same_change_once_more_waits_for_its_rotation_and_hears_how_that_end
             assert_eq!(answered.header("x-carrack-rotation"), rotation.0.to_string());
         } else {
             // The one before stays the last one that can be taken back; this one has ended all the same.
-            assert!(answered.text.contains("was rolled back before it activated its root"), "{}", answered.text);
+            answered.assert_error("conflict", "rolled back");
+            assert_eq!(answered.reason(), "", "the CLI must not retry this conflict");
             let shown = datacenter.get(PATH).managed().ok().await;
             assert_eq!(shown["Config"]["PrivateKeyBits"], 384, "the former one's again");
         }
@@ -247,7 +248,7 @@ async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
     put(&json!({ "PrivateKeyType": "rsa", "PrivateKeyBits": 2048 }), 200).await;
     wait_until_over(&datacenter).await;
     let refused = put(&own, 409).await;
-    assert!(refused.text.contains("it is a root that was left, and drains"), "{}", refused.text);
+    refused.assert_error("conflict", "`carrack ca rollback`");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,7 @@ use carrack_api::http::{Edge, Listener, router};
 use carrack_assembly::{Server, Start};
 use carrack_authority::{id::FeatureLevel, plan::upgrade::upgrade};
 use carrack_host::config::{self, Layers, Purpose};
-use carrack_roles::server::ServerPorts;
+use carrack_roles::server::{ServerPorts, error_reason::ErrorReason};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
@@ -245,6 +245,25 @@ impl Answered {
 
     pub(super) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map(|value| value.to_str().unwrap()).unwrap_or_default()
+    }
+
+    pub(super) fn code(&self) -> &str {
+        self.header("x-carrack-error-code")
+    }
+
+    /// The reason header. Also checks that the released CLI, which reads only the message, arrives at the same reason.
+    #[track_caller]
+    pub(super) fn reason(&self) -> &str {
+        let header = self.header("x-carrack-error-reason");
+        let from_text = ErrorReason::from_response(None, self.status.as_u16(), &self.text);
+        assert_eq!(from_text.map_or("", ErrorReason::as_str), header, "{}", self.text);
+        header
+    }
+
+    /// Checks the error code, and that the message contains `fragment`.
+    #[track_caller]
+    pub(super) fn assert_error(&self, code: &str, fragment: &str) {
+        assert!(self.code() == code && self.text.contains(fragment), "{}: {}", self.code(), self.text);
     }
 
     pub(super) fn index(&self) -> u64 {

@@ -80,7 +80,7 @@ async fn intentions_are_written_read_matched_checked_and_deleted_by_their_names(
     assert_eq!(datacenter.is_allowed("new1", "new2").await, true, "the query says whose it is");
     for round in 0..2 {
         assert_eq!(datacenter.delete(&path).managed().ok().await, true, "{round}: what is not there is deleted, too");
-        assert_eq!(datacenter.get(&path).managed().expect(404).await.text, "Intention not found");
+        assert_eq!(datacenter.get(&path).managed().expect(404).await.reason(), "intention_not_found");
     }
     assert_eq!(datacenter.is_allowed("web", "db").await, false, "the next one decides");
 }
@@ -124,7 +124,7 @@ async fn a_permission_decides_by_the_request_and_check_which_has_none_denies() {
 async fn a_config_entry_is_a_destination_as_a_whole_and_is_compared_by_its_index() {
     let datacenter = Datacenter::begin().await;
     let missing = datacenter.get(&format!("{CONFIG}/db")).managed().expect(404).await;
-    assert_eq!(missing.text, "Config entry not found for \"service-intentions\": this destination has no intentions");
+    missing.assert_error("not_found", "Config entry not found");
     let entry = json!({
         "Kind": "service-intentions", "Name": "db", "Meta": { "team": "a" },
         "Sources": [
@@ -197,11 +197,11 @@ async fn the_deprecated_api_names_intentions_by_ids() {
     assert_eq!(datacenter.is_allowed("web", "db").await, true);
     let with_id = json!({ "ID": id, "SourceName": "x", "DestinationName": "db", "Action": "allow" });
     let refused = datacenter.ask("POST", "/v1/connect/intentions").managed().json(&with_id).expect(400).await;
-    assert_eq!(refused.text, "ID must be empty when creating a new intention");
+    refused.assert_error("bad_request", "ID must be empty");
     assert_eq!(datacenter.delete(&path).managed().ok().await, true);
-    assert_eq!(datacenter.get(&path).managed().expect(404).await.text, "Intention not found");
+    assert_eq!(datacenter.get(&path).managed().expect(404).await.reason(), "intention_not_found");
     let gone = datacenter.put(&path).managed().json(&changed).expect(404).await;
-    assert_eq!(gone.text, "Cannot modify non-existent intention: none has this ID");
+    assert_eq!(gone.code(), "not_found");
     datacenter.delete(&path).managed().expect(404).await;
     assert_eq!(
         datacenter.get(&format!("{path}x")).managed().expect(400).await.text,
@@ -245,7 +245,7 @@ async fn what_is_no_intention_is_refused_in_consuls_words() {
         (EXACT.to_owned(), allow.clone(), "required query parameter 'source' not set"),
         (exact("web", ""), allow.clone(), "required query parameter 'destination' not set"),
         (exact("a/b/c/d", "db"), allow.clone(), "source is invalid"),
-        (exact("ns2/web", "db"), allow.clone(), "namespace `ns2` not found: `carrack namespace create` makes one"),
+        (exact("ns2/web", "db"), allow.clone(), "namespace `ns2` not found"),
         (exact("web", "db"), json!({ "Action": "allow", "Meta": { "a": "b" } }), "Meta must not be specified"),
         (
             exact("web", "db"),

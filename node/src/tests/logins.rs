@@ -90,8 +90,9 @@ async fn a_pod_gets_the_leaf_of_its_service_for_what_kubernetes_signed() {
         // A token in the header is ignored: Consul's command line sends what it has.
         datacenter.ask("POST", "/v1/acl/login").token("11111111-2222-3333-4444-555555555555").json(&body)
     };
-    let refused = login(platform.token("k1", "shop", "web", 600)).expect(403).await.text;
-    assert!(refused.starts_with("Permission denied: no binding rule of the auth method `kubernetes`"), "{refused}");
+    let refused = login(platform.token("k1", "shop", "web", 600)).expect(403).await;
+    assert_eq!((refused.code(), refused.reason()), ("permission_denied", "no_binding_rule"));
+    assert!(refused.text.contains("`carrack acl binding-rule test --method kubernetes"), "{}", refused.text);
     let service = json!({
         "AuthMethod": "kubernetes", "BindType": "service", "BindName": "${value.account}", "Selector": "value.namespace == shop",
     });
@@ -142,8 +143,9 @@ async fn a_pod_gets_the_leaf_of_its_service_for_what_kubernetes_signed() {
     datacenter.delete("/v1/acl/auth-method/kubernetes").managed().ok().await;
     datacenter.get("/v1/agent/connect/ca/leaf/web").token(again["SecretID"].as_str().unwrap()).expect(403).await;
     assert_eq!(datacenter.get("/v1/acl/binding-rules").managed().ok().await, json!([]));
-    let gone = login(platform.token("k1", "shop", "web", 600)).expect(403).await.text;
-    assert_eq!(gone, "ACL not found: auth method \"kubernetes\" not found");
+    let gone = login(platform.token("k1", "shop", "web", 600)).expect(403).await;
+    gone.assert_error("acl_not_found", "kubernetes");
+    assert_eq!(gone.reason(), "auth_method_not_found");
     // People paste secrets where names belong.
     let secret = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
     let body = json!({ "AuthMethod": secret, "BearerToken": "x.y.z" });

@@ -208,8 +208,9 @@ async fn what_is_no_namespace_is_refused_and_default_stays_as_it_is() {
     let svid = json!({ "Service": "nowhere/web", "Audience": ["x"] });
     let svid = datacenter.put("/v1/carrack/jwt-svid").managed().json(&svid);
     for refused in [datacenter.get("/v1/agent/connect/ca/leaf/web?ns=nowhere").managed(), svid] {
-        let refused = refused.expect(404).await.text;
-        assert_eq!(refused, "namespace `nowhere` not found: `carrack namespace create` makes one");
+        let refused = refused.expect(404).await;
+        refused.assert_error("not_found", "`nowhere`");
+        refused.assert_error("not_found", "`carrack namespace create`");
     }
     let token = made(&datacenter, "/v1/acl/token?ns=default", json!({ "Description": "old" })).await;
     assert_eq!(token.get("Namespace"), None, "Consul's community edition has no such field");

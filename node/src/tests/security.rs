@@ -124,7 +124,7 @@ async fn bodies_are_bounded_before_they_are_parsed() {
 async fn unknown_paths_methods_and_consuls_other_routes_are_told_apart() {
     let datacenter = Datacenter::begin().await;
     let unknown = datacenter.get("/v1/nothing").expect(404).await;
-    assert_eq!(unknown.text, "Invalid URL path: not a recognized HTTP API endpoint");
+    assert_eq!((unknown.code(), unknown.reason()), ("not_found", "unknown_route"));
     let catalog = datacenter.get("/v1/catalog/services").managed().expect(501).await;
     assert!(catalog.text.contains("the service catalog"), "{}", catalog.text);
     assert_eq!(catalog.header("x-carrack-error-code"), "not_offered");

@@ -36,6 +36,7 @@ fn a_request_gets_one_service_of_this_datacenter_for_its_own_good_key_or_nothing
     assert_refused("another namespace", &answer.expect("an answer comes"), 404, words);
     let status = signer.sign(&victim.cluster.token, &other).expect_err("another namespace");
     assert!(status.code() == Code::PermissionDenied && status.message().contains(words), "{status}");
+    assert!(status.metadata().get("x-carrack-error-reason").is_some_and(|reason| reason == "namespace_not_found"));
     victim.assert_unharmed();
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_stream::stream;
 use axum::Router;
+use carrack_authority::stable_text::RATE_LIMITED;
 use carrack_proto::{
     agent::{CallRequest, CallResponse, calls_server},
     convert::agent::{call_from_wire, called_to_wire},
@@ -51,7 +52,7 @@ impl calls_server::Calls for Calls {
 impl Calls {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<Answers<CallResponse>>, Status> {
         let place = self.places.clone().try_acquire_owned();
-        let place = place.map_err(|_| Status::resource_exhausted("Rate limit reached, try again later"))?;
+        let place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
         let forwarded = call_from_wire(request.get_ref()).and_then(request_from_wire);
         let forwarded = forwarded.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (edge, router, mut stopped) = (self.edge.clone(), self.router.clone(), self.stopped.clone());

@@ -6,6 +6,7 @@ use carrack_authority::{
     acl::{Token, token::secret_digest},
     agent::Agent,
     issuance::Keeper,
+    stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
 use carrack_host::tls::peer::PeerIdentity;
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
@@ -13,6 +14,7 @@ use carrack_raft::{AppliedState, error_chain::chain_of};
 use carrack_roles::server::{
     context::Context,
     desk::{DnsNames, ERROR_CODE, Granted, HALT_UNKNOWN, IssueError, IssueRequest, NO_ROOM},
+    error_reason::ERROR_REASON,
 };
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{
@@ -43,11 +45,11 @@ impl Certificates {
     /// a token may use it on every server at once.
     async fn authenticate(&self, metadata: &MetadataMap) -> Result<Arc<Token>, Status> {
         let secret = secret_of(metadata).ok_or_else(|| {
-            Status::unauthenticated(
-                "Permission denied: a token is needed, in the metadata `x-consul-token` or `authorization: Bearer`",
-            )
+            Status::unauthenticated(format!(
+                "{PERMISSION_DENIED}a token is needed, in the metadata `x-consul-token` or `authorization: Bearer`"
+            ))
         })?;
-        let unknown = || Status::permission_denied("ACL not found");
+        let unknown = || status(IssueError::token_not_found());
         let digest = secret_digest(&parse_uuid(secret).ok_or_else(unknown)?);
         let replica = &self.context.replica;
         let token_in =
@@ -56,7 +58,7 @@ impl Certificates {
             return Ok(token);
         }
         let place = self.look_ups.try_acquire();
-        let _place = place.map_err(|_| Status::resource_exhausted("Rate limit reached, try again later"))?;
+        let _place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
         let read = replica.read_linearizable(Instant::now() + LOOK_UP_WITHIN).await;
         let read = read.map_err(|error| {
             Status::unavailable(format!("this server cannot find out whether the token exists: {}", chain_of(&error)))
@@ -135,7 +137,13 @@ pub(super) fn status(error: IssueError) -> Status {
         | IssueError::CsrRefused(_)
         | IssueError::OtherIdentity { .. }
         | IssueError::ForeignDnsName(_) => Status::invalid_argument(text),
-        IssueError::PermissionDenied(_) => Status::permission_denied(text),
+        IssueError::PermissionDenied { reason, .. } => {
+            let mut status = Status::permission_denied(text);
+            if let Some(reason) = reason {
+                status.metadata_mut().insert(ERROR_REASON, MetadataValue::from_static(reason.as_str()));
+            }
+            status
+        }
         IssueError::RateLimited { .. } | IssueError::ShareUsed(_) => Status::resource_exhausted(text),
         IssueError::Halted => Status::failed_precondition(text),
         // Unlike the end of a halt nobody need decide on it: whoever asks may ask again.

@@ -341,7 +341,7 @@ impl Right {
         if let Caller::Token(token) = &caller
             && state.is_stale(token, moment.now, moment.token_staleness_max)
         {
-            return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.trim_start_matches("Permission denied: ").into()));
+            return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
         }
         caller.expect(need, state)?;
         Ok(caller)

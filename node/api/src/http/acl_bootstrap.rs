@@ -59,11 +59,9 @@ fn expect_operator(call: &Call) -> Result<(), HttpError> {
     if kept.zip(shown).is_some_and(is_equal) {
         return Ok(());
     }
-    Err(HttpError::PermissionDenied(
-        "the first management token is made on the machine of a server: run `carrack acl bootstrap` there. From another \
-         machine, ask the server that began the datacenter, with the content of the file acl-bootstrap-secret in its data directory in the \
-         header X-Carrack-Bootstrap-Secret (`carrack acl bootstrap --secret @FILE`)"
-            .into(),
+    Err(HttpError::BootstrapNotLocal(
+        ". From another machine, ask the server that began the datacenter, with the content of the file acl-bootstrap-secret in its data \
+         directory in the header X-Carrack-Bootstrap-Secret (`carrack acl bootstrap --secret @FILE`)",
     ))
 }
 

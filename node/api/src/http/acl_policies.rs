@@ -11,6 +11,7 @@ use carrack_authority::{
     given::Given,
     id::Revision,
     spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
 };
 use serde::Serialize;
 
@@ -59,7 +60,9 @@ pub(super) async fn read_by_name(call: Call) -> Result<Response, HttpError> {
     let namespace = call.namespace()?;
     let read = |view: &View| {
         let policy = policy_named(call.text(), view.state(), &namespace);
-        policy.map(PolicyEntry::of).ok_or_else(|| HttpError::NotFound("ACL not found: no policy has this name".into()))
+        policy
+            .map(PolicyEntry::of)
+            .ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this name")))
     };
     call.read(WatchKey::Policies, read).await
 }
@@ -152,7 +155,7 @@ fn found(view: &View, id: PolicyId, is_written: bool) -> Result<&Policy, HttpErr
     let built_in = || (id == PolicyId::GLOBAL_MANAGEMENT).then(global_management);
     let policy = view.state().acl().policy(id).map(|policy| &**policy).or_else(built_in);
     let policy = policy.filter(|policy| view.may_acl(policy.namespace(), is_written));
-    policy.ok_or_else(|| HttpError::NotFound("ACL not found: no policy has this ID".into()))
+    policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
 }
 
 /// A policy as a client asks for it.

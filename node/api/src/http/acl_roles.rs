@@ -11,6 +11,7 @@ use carrack_authority::{
     id::Revision,
     levels::ROLES,
     spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
 };
 use serde::Serialize;
 
@@ -105,7 +106,7 @@ pub(super) async fn read_by_name(call: Call) -> Result<Response, HttpError> {
     let namespace = call.namespace()?;
     let read = |view: &View| {
         let role = role_named(call.text(), view.state(), &namespace);
-        let role = role.ok_or_else(|| HttpError::NotFound("ACL not found: no role has this name".into()))?;
+        let role = role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this name")))?;
         Ok(RoleEntry::of(role, view.state()))
     };
     call.read(WatchKey::Policies, read).await
@@ -187,7 +188,7 @@ fn id(call: &Call) -> Result<RoleId, HttpError> {
 fn found(view: &View, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
     let role = view.state().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
     let role = role.filter(|role| view.may_acl(role.namespace(), is_written));
-    role.ok_or_else(|| HttpError::NotFound("ACL not found: no role has this ID".into()))
+    role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
 }
 
 /// A role as a client asks for it.

@@ -9,6 +9,7 @@ use carrack_authority::{
     id::Revision,
     levels::RIGHTS,
     spiffe::DEFAULT_NAMESPACE,
+    stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
 use carrack_outside::platform::kubernetes::account::Account;
@@ -28,7 +29,7 @@ use super::{
 };
 
 /// The id is not repeated: people paste secrets where accessor ids belong.
-const NOT_FOUND: &str = "ACL not found: no token has this accessor ID";
+const NOT_FOUND: &str = "no token has this accessor ID";
 
 /// `GET /v1/acl/tokens`
 pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
@@ -258,7 +259,7 @@ fn found(view: &View, accessor: AccessorId, now: Timestamp, is_written: bool) ->
     let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
     let token = view.state().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
     let token = token.filter(|token| view.may_acl(view.state().namespace_of(token).as_str(), is_written));
-    token.ok_or_else(|| HttpError::NotFound(NOT_FOUND.into()))
+    token.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: {NOT_FOUND}")))
 }
 
 fn is_alive(token: &Token, now: Timestamp) -> bool {

@@ -7,9 +7,13 @@ use carrack_authority::{
     State,
     key::Der,
     spiffe::{DEFAULT_NAMESPACE, Identity, Name},
+    stable_text::without_denied_prefix,
     x509::pem,
 };
-use carrack_roles::{agent::leaf_source::KeptLeaf, server::desk::IssueError};
+use carrack_roles::{
+    agent::leaf_source::KeptLeaf,
+    server::{desk::IssueError, error_reason::ErrorReason},
+};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -128,14 +132,11 @@ pub(super) fn of_issue(error: IssueError) -> HttpError {
         | IssueError::CsrRefused(_)
         | IssueError::OtherIdentity { .. }
         | IssueError::ForeignDnsName(_) => HttpError::BadRequest(text),
-        IssueError::PermissionDenied(_) => {
-            let reason = text.strip_prefix("Permission denied: ").unwrap_or(&text);
-            // The log's words, which agents pass on: no token would change that.
-            match reason.starts_with("namespace `") && reason.ends_with("` not found") {
-                true => HttpError::NotFound(format!("{reason}: `carrack namespace create` makes one")),
-                false => HttpError::PermissionDenied(reason.to_owned()),
-            }
+        IssueError::PermissionDenied { reason: Some(ErrorReason::TokenNotFound), .. } => HttpError::TokenGone,
+        IssueError::PermissionDenied { reason: Some(ErrorReason::NamespaceNotFound), .. } => {
+            HttpError::NotFound(format!("{}: `carrack namespace create` makes one", without_denied_prefix(&text)))
         }
+        IssueError::PermissionDenied { .. } => HttpError::PermissionDenied(without_denied_prefix(&text).into()),
         IssueError::RateLimited { retry_after, .. } => HttpError::RateLimited { retry_after },
         IssueError::ShareUsed(_) => HttpError::ShareUsed(text),
         IssueError::Halted => HttpError::Halted,

@@ -9,8 +9,18 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
-use carrack_authority::{given::Given, outcome::Rejection};
-use carrack_roles::server::desk;
+use carrack_authority::{
+    given::Given,
+    outcome::Rejection,
+    stable_text::{
+        ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BOOTSTRAP_NOT_LOCAL, HALTED, INTENTION_NOT_FOUND, NO_LEADER,
+        NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
+    },
+};
+use carrack_roles::server::{
+    desk,
+    error_reason::{ERROR_REASON, ErrorReason},
+};
 
 /// The header with the stable machine code of an error.
 pub const ERROR_CODE: HeaderName = HeaderName::from_static(desk::ERROR_CODE);
@@ -47,14 +57,31 @@ pub enum HttpError {
     #[error("{0}")]
     NotOffered(String),
     /// The token's secret is nobody's, or its token has ended.
-    #[error("ACL not found")]
+    #[error("{ACL_NOT_FOUND}")]
     AclNotFound,
+    /// The token expired or was deleted after the request was authenticated.
+    #[error("{PERMISSION_DENIED}{ACL_NOT_FOUND}")]
+    TokenGone,
     /// Nobody logs in by an auth method that is not there: Consul's sentence.
-    #[error("ACL not found: auth method \"{}\" not found", Given::new(.0))]
+    #[error("{AUTH_METHOD_NOT_FOUND} \"{}\" not found", Given::new(.0))]
     NoAuthMethod(String),
     /// The token may not do that.
-    #[error("Permission denied: {0}")]
+    #[error("{PERMISSION_DENIED}{0}")]
     PermissionDenied(String),
+    /// The ACL bootstrap was requested from another machine or at an agent. The field is further advice, and may be empty.
+    #[error(
+        "{PERMISSION_DENIED}the first management token is {BOOTSTRAP_NOT_LOCAL}: run `carrack acl bootstrap` there{0}"
+    )]
+    BootstrapNotLocal(&'static str),
+    /// No binding rule grants anything to an authenticated login.
+    #[error("{PERMISSION_DENIED}{0}")]
+    NoBindingRule(String),
+    /// The path is not a route of Consul or carrack.
+    #[error("Invalid URL path: {UNKNOWN_ROUTE}")]
+    UnknownRoute,
+    /// The requested intention does not exist.
+    #[error("{INTENTION_NOT_FOUND}")]
+    IntentionNotFound,
     /// What the request names does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -79,7 +106,7 @@ pub enum HttpError {
         bytes_max: usize,
     },
     /// The server has enough to do.
-    #[error("Rate limit reached, try again later")]
+    #[error("{RATE_LIMITED}")]
     RateLimited {
         /// When it may have room.
         retry_after: Duration,
@@ -88,7 +115,7 @@ pub enum HttpError {
     #[error("{0}")]
     ShareUsed(String),
     /// No server leads.
-    #[error("No cluster leader")]
+    #[error("{NO_LEADER}")]
     NoLeader,
     /// It may have been done or not.
     #[error("the outcome is unknown: {0}; it may have been done, read before you try again")]
@@ -96,8 +123,14 @@ pub enum HttpError {
     /// It was not done, and may work later.
     #[error("{0}")]
     Unavailable(String),
+    /// The agent must forward the request, and cannot reach a server.
+    #[error("a server {NO_SERVER_REACHABLE}: {0}")]
+    NoServerReachable(String),
+    /// The identity provider or Kubernetes API server of an auth method cannot be used.
+    #[error("{0}")]
+    PlatformUnavailable(String),
     /// Issuing is halted.
-    #[error("issuing is halted; an operator resumes it with `carrack ca unhalt`")]
+    #[error("{HALTED}; an operator resumes it with `carrack ca unhalt`")]
     Halted,
     /// The primary, which may have halted issuing, was not heard for too long.
     #[error("{0}")]
@@ -150,8 +183,10 @@ impl HttpError {
             // Not 404: Consul's clients take that for "there is no such key", or service.
             Self::NotOffered(_) => (StatusCode::NOT_IMPLEMENTED, "not_offered"),
             Self::AclNotFound | Self::NoAuthMethod(_) => (StatusCode::FORBIDDEN, "acl_not_found"),
-            Self::PermissionDenied(_) => (StatusCode::FORBIDDEN, "permission_denied"),
-            Self::NotFound(_) => (StatusCode::NOT_FOUND, "not_found"),
+            Self::PermissionDenied(_) | Self::TokenGone | Self::BootstrapNotLocal(_) | Self::NoBindingRule(_) => {
+                (StatusCode::FORBIDDEN, "permission_denied")
+            }
+            Self::NotFound(_) | Self::UnknownRoute | Self::IntentionNotFound => (StatusCode::NOT_FOUND, "not_found"),
             Self::MethodNotAllowed { .. } => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed"),
             Self::BodyTimeout(_) => (StatusCode::REQUEST_TIMEOUT, "body_timeout"),
             Self::Conflict(_) => (StatusCode::CONFLICT, "conflict"),
@@ -160,7 +195,9 @@ impl HttpError {
             Self::ShareUsed(_) => (StatusCode::TOO_MANY_REQUESTS, "share_used"),
             Self::NoLeader => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),
             Self::OutcomeUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown"),
-            Self::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+            Self::Unavailable(_) | Self::NoServerReachable(_) | Self::PlatformUnavailable(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+            }
             Self::Halted => (StatusCode::SERVICE_UNAVAILABLE, "halted"),
             Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, desk::HALT_UNKNOWN),
             Self::NoRoom(_) => (StatusCode::SERVICE_UNAVAILABLE, desk::NO_ROOM),
@@ -171,7 +208,26 @@ impl HttpError {
         }
     }
 
-    /// The same for a request whose body, if it has one, was not read.
+    /// The specific cause, for the errors that clients handle specially.
+    fn reason(&self) -> Option<ErrorReason> {
+        Some(match self {
+            Self::AclNotFound | Self::TokenGone => ErrorReason::TokenNotFound,
+            Self::NoAuthMethod(_) => ErrorReason::AuthMethodNotFound,
+            Self::BootstrapNotLocal(_) => ErrorReason::BootstrapNotLocal,
+            Self::NoBindingRule(_) => ErrorReason::NoBindingRule,
+            Self::UnknownRoute => ErrorReason::UnknownRoute,
+            Self::IntentionNotFound => ErrorReason::IntentionNotFound,
+            Self::NoLeader => ErrorReason::NoLeader,
+            Self::NoServerReachable(_) => ErrorReason::NoServerReachable,
+            Self::PlatformUnavailable(_) => ErrorReason::PlatformUnavailable,
+            Self::Halted => ErrorReason::Halted,
+            Self::Rejected(Rejection::AclBootstrapped { .. }) => ErrorReason::BootstrapDone,
+            Self::Rejected(Rejection::Conflict { .. }) => ErrorReason::RevisionMismatch,
+            _ => return None,
+        })
+    }
+
+    /// Marks a refusal that was sent before the request body was read.
     pub fn before_body(self, body: &Unread) -> Self {
         if body.0 { Self::BodyUnread(Box::new(self)) } else { self }
     }
@@ -180,7 +236,11 @@ impl HttpError {
         match self {
             Self::RateLimited { retry_after } => Some(*retry_after),
             Self::ShareUsed(_) => Some(SHARE_RETRY_AFTER),
-            Self::NoLeader | Self::OutcomeUnknown(_) | Self::Unavailable(_) => Some(RETRY_AFTER),
+            Self::NoLeader
+            | Self::OutcomeUnknown(_)
+            | Self::Unavailable(_)
+            | Self::NoServerReachable(_)
+            | Self::PlatformUnavailable(_) => Some(RETRY_AFTER),
             Self::NoRoom(_) => Some(ROOM_AFTER),
             _ => None,
         }
@@ -235,6 +295,9 @@ impl IntoResponse for HttpError {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(ERROR_CODE, HeaderValue::from_static(code));
+        if let Some(reason) = self.reason() {
+            headers.insert(ERROR_REASON, HeaderValue::from_static(reason.as_str()));
+        }
         if let Some(wait) = self.retry_after() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from(whole_seconds(wait)));
         }
@@ -254,7 +317,34 @@ fn whole_seconds(wait: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use carrack_authority::id::Revision;
+
     use super::*;
+
+    #[test]
+    fn a_reason_keeps_the_released_status_code_and_phrase() {
+        let conflict = Rejection::Conflict { what: "a policy".into(), expected: Revision(7), found: Revision(9) };
+        for (error, status, code, reason) in [
+            (HttpError::AclNotFound, 403, "acl_not_found", "token_not_found"),
+            (HttpError::TokenGone, 403, "permission_denied", "token_not_found"),
+            (HttpError::NoAuthMethod("k8s".into()), 403, "acl_not_found", "auth_method_not_found"),
+            (HttpError::BootstrapNotLocal(""), 403, "permission_denied", "bootstrap_not_local"),
+            (Rejection::AclBootstrapped { reset_index: 1 }.into(), 403, "acl_bootstrapped", "bootstrap_done"),
+            (HttpError::UnknownRoute, 404, "not_found", "unknown_route"),
+            (HttpError::IntentionNotFound, 404, "not_found", "intention_not_found"),
+            (conflict.into(), 409, "conflict", "revision_mismatch"),
+            (HttpError::NoLeader, 503, "no_leader", "no_leader"),
+            (HttpError::NoServerReachable("timeout".into()), 503, "unavailable", "no_server_reachable"),
+            (HttpError::Halted, 503, "halted", "halted"),
+        ] {
+            // The released CLI reads only the message.
+            assert_eq!(ErrorReason::from_response(None, status, &error.to_string()), error.reason(), "{error}");
+            let response = error.into_response();
+            assert_eq!(response.status(), status, "{reason}");
+            assert_eq!(response.headers()[ERROR_CODE], code);
+            assert_eq!(response.headers()[ERROR_REASON], reason);
+        }
+    }
 
     #[test]
     fn an_error_is_text_that_begins_as_consuls_with_a_code_beside_it() {

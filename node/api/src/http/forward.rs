@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::Response,
 };
-use carrack_authority::{WatchKey, federation::Table, given::Given};
+use carrack_authority::{WatchKey, federation::Table, given::Given, stable_text::NO_PATH_TO_DATACENTER};
 use carrack_host::log;
 use carrack_roles::server::datacenters::{CallError, ForwardedRequest, ForwardedResponse};
 use tokio::time::Instant;
@@ -135,7 +135,9 @@ impl Passage {
         let is_safe = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         match datacenter.filter(|name| !is_safe(name)) {
             None => Ok(text),
-            Some(unsafe_name) => Err(HttpError::NoPath(format!("No path to datacenter `{}`", Given::new(unsafe_name)))),
+            Some(unsafe_name) => {
+                Err(HttpError::NoPath(format!("{NO_PATH_TO_DATACENTER} `{}`", Given::new(unsafe_name))))
+            }
         }
     }
 

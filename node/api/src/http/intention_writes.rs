@@ -114,10 +114,10 @@ pub(super) async fn writable(call: &Call, destination: &Party) -> Result<(View, 
     Ok((view, known))
 }
 
-/// What was refused because it names a namespace that is not there: a mistake of the request, not something that was looked for.
+/// Reports a missing namespace as a bad request. Commands that write intentions return `Rejection::NotFound` only for a namespace.
 pub(super) fn of_namespace(error: HttpError) -> HttpError {
     match error {
-        HttpError::Rejected(Rejection::NotFound { what }) if what.starts_with("namespace ") => {
+        HttpError::Rejected(Rejection::NotFound { what }) => {
             HttpError::BadRequest(format!("{what} not found: `carrack namespace create` makes one"))
         }
         error => error,

@@ -31,8 +31,6 @@ use super::{
 const MATCHED_NAMES_MAX: usize = 32;
 /// The most headers of a request that is explained.
 const HEADERS_MAX: usize = 32;
-/// Consul's sentence.
-pub(super) const NOT_FOUND: &str = "Intention not found";
 
 /// `GET /v1/connect/intentions`
 pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
@@ -245,7 +243,7 @@ pub(super) async fn read_exact(call: Call) -> Result<Response, HttpError> {
         let found = view.state().intentions().between(&destination, &source);
         // Who may see neither end is not told whether there is one.
         expect_either_end(view, &source, &destination)?;
-        found.map(|row| IntentionEntry::of(row)).ok_or_else(|| HttpError::NotFound(NOT_FOUND.into()))
+        found.map(|row| IntentionEntry::of(row)).ok_or(HttpError::IntentionNotFound)
     };
     call.read(WatchKey::entry_of(&destination), read).await
 }
@@ -259,7 +257,7 @@ pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
         let row = row.filter(|row| expect_either_end(view, &row.source, &row.destination).is_ok());
         let is_covered = |end: &Party| call.parameters.covers_namespace(end.namespace());
         let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
-        row.ok_or_else(|| HttpError::NotFound(NOT_FOUND.into()))
+        row.ok_or(HttpError::IntentionNotFound)
     };
     let destination = found(&call.view().await?)?.destination.clone();
     call.read(WatchKey::entry_of(&destination), |view| Ok(IntentionEntry::of(&*found(view)?))).await

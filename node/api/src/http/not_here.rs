@@ -43,7 +43,7 @@ pub(super) fn explain(path: &str) -> HttpError {
     let found = NOT_HERE.iter().find(|(beginning, _)| path.starts_with(beginning));
     match found {
         Some((beginning, what)) => HttpError::NotOffered(format!("{beginning}: carrack does not offer {what}")),
-        None => HttpError::NotFound("Invalid URL path: not a recognized HTTP API endpoint".into()),
+        None => HttpError::UnknownRoute,
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
             let error = explain(path);
             assert!(matches!(&error, HttpError::NotOffered(text) if text.contains(what)), "{path}: {error}");
         }
-        assert!(matches!(explain("/v2/nothing"), HttpError::NotFound(_)));
+        assert_eq!(explain("/v2/nothing"), HttpError::UnknownRoute);
     }
 
     #[test]

@@ -94,7 +94,7 @@ fn of_issue(error: &IssueError) -> Status {
         IssueError::CallerMistake(_) | IssueError::CsrRefused(_) | IssueError::OtherIdentity { .. } => {
             Status::invalid_argument(text)
         }
-        IssueError::PermissionDenied(_) | IssueError::ForeignDnsName(_) => Status::permission_denied(text),
+        IssueError::PermissionDenied { .. } | IssueError::ForeignDnsName(_) => Status::permission_denied(text),
         _ => Status::unavailable(text),
     }
 }

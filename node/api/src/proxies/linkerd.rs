@@ -90,7 +90,7 @@ fn of_issue(error: &IssueError) -> Status {
         IssueError::CallerMistake(_) | IssueError::CsrRefused(_) | IssueError::OtherIdentity { .. } => {
             Status::invalid_argument(text)
         }
-        IssueError::PermissionDenied(_) | IssueError::ForeignDnsName(_) => Status::failed_precondition(text),
+        IssueError::PermissionDenied { .. } | IssueError::ForeignDnsName(_) => Status::failed_precondition(text),
         _ => Status::unavailable(text),
     }
 }

@@ -136,7 +136,7 @@ impl Identities {
         let mut leaves = Vec::new();
         for service in services_of(&rights) {
             let served = self.edge.leaves.leaf(rights.accessor, &service).await.map_err(|error| match error {
-                IssueError::PermissionDenied(why) => NoIdentity::Denied(why),
+                IssueError::PermissionDenied { text, .. } => NoIdentity::Denied(text),
                 error => NoIdentity::Unavailable(error.to_string()),
             })?;
             leaves.push(served.leaf);

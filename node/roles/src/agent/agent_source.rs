@@ -42,6 +42,7 @@ use super::{
 };
 use crate::server::{
     desk::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
+    error_reason::{ERROR_REASON, ErrorReason},
     grpc_client::{reason, within},
 };
 
@@ -69,14 +70,13 @@ pub struct AgentSource {
 
 impl AgentSource {
     async fn sign(&self, token: AccessorId, service: &Name) -> Result<KeptLeaf, IssueError> {
-        let gone = || IssueError::PermissionDenied("ACL not found".into());
-        let (secret, rights) = self.followed.of_accessor(token).ok_or_else(gone)?;
+        let (secret, rights) = self.followed.of_accessor(token).ok_or_else(IssueError::token_not_found)?;
         // Each try would be recorded, and none could be used.
         self.followed.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
         let own = &self.identity;
         let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         if let Err(lacks) = rights.authorizer.may_be(&id.path) {
-            return Err(IssueError::PermissionDenied(format!("Permission denied: {}", lacks.of(token))));
+            return Err(IssueError::denied(lacks.of(token)));
         }
         let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(chain_of(error));
         let key = self.key_maker.make(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
@@ -114,7 +114,7 @@ impl AgentSource {
     fn report_failure(&self, service: &Name, error: &IssueError) {
         let reason = match error {
             IssueError::CallerMistake(_) => "invalid_request",
-            IssueError::PermissionDenied(_) => "permission_denied",
+            IssueError::PermissionDenied { .. } => "permission_denied",
             IssueError::RateLimited { .. } => "rate_limited",
             IssueError::Halted | IssueError::HaltUnknown(_) => "halted",
             IssueError::NoRoom(_) => NO_ROOM,
@@ -236,12 +236,32 @@ fn of_status(status: &Status) -> IssueError {
     let text = status.message().to_owned();
     match status.code() {
         Code::InvalidArgument => IssueError::CallerMistake(text),
-        Code::PermissionDenied | Code::Unauthenticated => IssueError::PermissionDenied(text),
+        Code::PermissionDenied | Code::Unauthenticated => {
+            let header = status.metadata().get(ERROR_REASON).map(MetadataValue::as_bytes);
+            // 403 is the HTTP equivalent of these gRPC codes.
+            IssueError::PermissionDenied { reason: ErrorReason::from_response(header, 403, &text), text }
+        }
         Code::ResourceExhausted => IssueError::RateLimited { reason: text, retry_after: Duration::from_secs(1) },
         Code::DeadlineExceeded => IssueError::OutcomeUnknown,
         Code::FailedPrecondition => IssueError::Halted,
         Code::Unavailable if code_of(status) == Some(HALT_UNKNOWN) => IssueError::HaltUnknown(text),
         Code::Unavailable if code_of(status) == Some(NO_ROOM) => IssueError::NoRoom(text),
         _ => IssueError::Unavailable(format!("a server did not sign: {}", reason(status))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_namespace_is_recognized_from_current_and_released_servers() {
+        let mut current = Status::permission_denied("any wording");
+        current.metadata_mut().insert(ERROR_REASON, MetadataValue::from_static("namespace_not_found"));
+        let released = Status::permission_denied("Permission denied: namespace `shop` not found");
+        for status in [current, released] {
+            let (text, reason) = (status.message().into(), Some(ErrorReason::NamespaceNotFound));
+            assert_eq!(of_status(&status), IssueError::PermissionDenied { text, reason });
+        }
     }
 }

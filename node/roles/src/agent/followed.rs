@@ -23,6 +23,7 @@ use carrack_authority::{
     key::Der,
     root::Root,
     spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
 use carrack_host::{leaf_files::Troubles, telemetry::labels::TopicKind};
@@ -100,7 +101,7 @@ impl Known {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownError {
     /// No token has this secret.
-    #[error("ACL not found")]
+    #[error("{ACL_NOT_FOUND}")]
     Nobody,
     /// The server refuses to answer.
     #[error("{0}")]

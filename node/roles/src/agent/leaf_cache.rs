@@ -260,7 +260,7 @@ impl LeafCache {
                 self.keep(slot, leaf);
                 self.metrics.count_renewal(RenewalOutcome::Done);
             }
-            Err(IssueError::PermissionDenied(_)) => self.evict(key, EvictionReason::NotEntitled),
+            Err(IssueError::PermissionDenied { .. }) => self.evict(key, EvictionReason::NotEntitled),
             Err(error) => {
                 self.metrics.count_renewal(RenewalOutcome::Failed);
                 if let Some(suppressed) = self.log_limiter.admit("renewal") {

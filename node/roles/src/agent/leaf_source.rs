@@ -145,7 +145,7 @@ impl LeafSource for DeskSource {
     fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<KeptLeaf, IssueError>> {
         async move {
             let found = self.0.replica.state().state.acl().token(token, self.now()).cloned();
-            let token = found.ok_or_else(|| IssueError::PermissionDenied("ACL not found".into()))?;
+            let token = found.ok_or_else(IssueError::token_not_found)?;
             let (key, request) = self.request(&token, service)?;
             let issued = self.0.desk.issue(request).await?;
             let Issued { issuance, certificate, chain, index, named_at, .. } = issued;

@@ -4,7 +4,9 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use bytes::Bytes;
-use carrack_authority::{State, federation::Datacenter, given::Given, spiffe::Name};
+use carrack_authority::{
+    State, federation::Datacenter, given::Given, spiffe::Name, stable_text::NO_PATH_TO_DATACENTER,
+};
 use carrack_federation::WanError;
 use carrack_proto::{
     convert::wan::BadMessage,
@@ -64,7 +66,7 @@ pub struct ForwardedResponse {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// There is no such datacenter.
-    #[error("No path to datacenter `{}`; known are {}", Given::new(datacenter), known.join(", "))]
+    #[error("{NO_PATH_TO_DATACENTER} `{}`; known are {}", Given::new(datacenter), known.join(", "))]
     Unknown {
         /// What was named.
         datacenter: String,

@@ -3,6 +3,7 @@
 //! Admission comes first, then the CSR is verified and the leaf signed on the signing pool, then the record is proposed; many
 //! requests share one entry and one sync.
 
+mod error;
 mod names;
 pub mod svid;
 
@@ -26,11 +27,11 @@ use carrack_authority::{
     key::{Der, Signer},
     leaf::{LeafIssuer, LeafProfile},
     root::{Ca, Root},
-    spiffe::{Identity, Name, TrustDomain},
+    spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
     x509::{
         authority::{self, SignedCertificate},
-        csr::{CsrError, CsrLimits, VerifiedCsr},
+        csr::{CsrLimits, VerifiedCsr},
         dns_constraints::DnsConstraints,
         dns_name::DnsName,
         facts::CertificateFacts,
@@ -51,6 +52,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+pub use self::error::IssueError;
 use super::{admission::Admission, clocks, task::StepError};
 
 /// How long a leaf may take from its request to its record. Clients wait for longer.
@@ -70,7 +72,7 @@ pub const HALT_UNKNOWN: &str = "halt_unknown";
 pub const NO_ROOM: &str = "no_room";
 
 /// The refusal of a token of all datacenters in a secondary that has had no contact with the primary for too long.
-pub const TOKEN_IS_STALE: &str = "Permission denied: this datacenter has had no contact with the primary for longer than \
+pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than \
      acl.token_staleness_max, and accepts only local tokens until it has";
 
 /// What entitles the requester to a leaf.
@@ -132,60 +134,6 @@ pub struct Issued {
     pub index: u64,
     /// The revision up to which changes of the service's DNS names are in it.
     pub named_at: Revision,
-}
-
-/// Why no leaf was issued.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum IssueError {
-    /// The request is at fault.
-    #[error("{0}")]
-    CallerMistake(String),
-    /// The CSR is malformed, or requests something that is never issued.
-    #[error("{}", carrack_raft::error_chain::chain_of(.0))]
-    CsrRefused(CsrError),
-    /// The CSR asks for another identity than the request names beside it.
-    #[error("the CSR asks for {asked}, and the request is for {named}")]
-    OtherIdentity {
-        /// What the CSR asks for.
-        asked: Identity,
-        /// What the request names.
-        named: Identity,
-    },
-    /// The token does not entitle to the identity.
-    #[error("{0}")]
-    PermissionDenied(String),
-    /// The CSR asks for a DNS name that is not its service's, or that the root's name constraints exclude.
-    #[error("{0}")]
-    ForeignDnsName(String),
-    /// Too many requests.
-    #[error("Rate limit reached, try again later: {reason}")]
-    RateLimited {
-        /// Which limit.
-        reason: String,
-        /// When to come back.
-        retry_after: Duration,
-    },
-    /// The table of leaves, or the token's share of it, is full until some leaves expire.
-    #[error("Rate limit reached, try again later: {0}")]
-    ShareUsed(String),
-    /// Issuing is halted.
-    #[error("issuing is halted in this datacenter; an operator resumes it with `carrack ca unhalt`")]
-    Halted,
-    /// Issuing may be halted: this secondary has had no contact with the primary for too long.
-    #[error("{0}")]
-    HaltUnknown(String),
-    /// Too few servers have free space for another record.
-    #[error("{0}")]
-    NoRoom(String),
-    /// This server cannot issue now.
-    #[error("{0}")]
-    Unavailable(String),
-    /// Another issuer replaced this one while the leaf was signed.
-    #[error("{0}")]
-    IssuerRefused(String),
-    /// The log did not answer in time: the server drops the certificate, although a record of it may exist.
-    #[error("outcome unknown: the certificate was not recorded within {} s and is dropped; ask for a new one", ISSUE_WITHIN.as_secs())]
-    OutcomeUnknown,
 }
 
 /// This server's issuer with its key, as it signs leaves.
@@ -323,7 +271,7 @@ impl IssuingDesk {
         if let Granted::Token(token) | Granted::TokenFor(token, _) = &request.granted
             && state.is_stale(token, now, self.token_staleness_max)
         {
-            return Err(IssueError::PermissionDenied(TOKEN_IS_STALE.into()));
+            return Err(IssueError::denied(TOKEN_IS_STALE));
         }
         let leaf_ttl = state.ca_config().config.leaf_ttl;
         let ttl = request.ttl.map_or(leaf_ttl, |ttl| ttl.min(leaf_ttl));
@@ -413,7 +361,7 @@ impl IssuingDesk {
 
     async fn record(&self, issuance: &Issuance, names: BTreeSet<DnsName>) -> Result<(u64, u64), IssueError> {
         let began = Instant::now();
-        let issuance = issuance.clone();
+        let (identity, issuance) = (issuance.identity.clone(), issuance.clone());
         let command = match names.is_empty() {
             true => Command::RecordIssuance(issuance),
             false => Command::RecordNamedIssuance { issuance, names },
@@ -424,7 +372,7 @@ impl IssuingDesk {
             Outcome::Recorded { sequence } => Ok((sequence, proposed.index)),
             Outcome::Rejected(rejection) => {
                 self.metrics.count_rejection(rejection.code());
-                Err(of_rejection(rejection))
+                Err(of_rejection(rejection, &self.replica.state().state, &identity))
             }
             other => Err(IssueError::Unavailable(format!("unexpected result: {}", variant_words(&other)))),
         }
@@ -508,9 +456,10 @@ fn check_grant(state: &State, node: NodeId, granted: &Granted, identity: &Identi
         Granted::Reviewed(review, entitled) => {
             return match identity == entitled {
                 true => Ok(Grant::Review(review.clone())),
-                false => Err(IssueError::PermissionDenied(format!(
-                    "CSR name does not match requested identity: csr={identity}; req={entitled}"
-                ))),
+                false => Err(IssueError::PermissionDenied {
+                    text: format!("CSR name does not match requested identity: csr={identity}; req={entitled}"),
+                    reason: None,
+                }),
             };
         }
         Granted::TokenFor(_, named) if identity != named => {
@@ -520,18 +469,26 @@ fn check_grant(state: &State, node: NodeId, granted: &Granted, identity: &Identi
     };
     let authorizer = state.authorizer(token);
     let Identity::Spiffe(id) = identity else {
-        return Err(IssueError::PermissionDenied(
-            "Permission denied: a token entitles to SPIFFE ids, not to DNS names".into(),
-        ));
+        return Err(IssueError::denied("a token entitles to SPIFFE ids, not to DNS names"));
     };
     let may_be = authorizer.may_be(&id.path).map(|()| Grant::Token(token.accessor));
-    may_be.map_err(|lacks| IssueError::PermissionDenied(format!("Permission denied: {}", lacks.of(token.accessor))))
+    may_be.map_err(|lacks| IssueError::denied(lacks.of(token.accessor)))
 }
 
-fn of_rejection(rejection: Rejection) -> IssueError {
+/// The namespace of `identity`, if it does not exist. A deleted namespace exists until it is purged.
+fn missing_namespace<'a>(state: &State, identity: &'a Identity) -> Option<&'a str> {
+    let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = identity else { return None };
+    Some(service.namespace()).filter(|name| !state.has_namespace(name) && state.namespace(name).is_none())
+}
+
+fn of_rejection(rejection: Rejection, state: &State, identity: &Identity) -> IssueError {
     let text = rejection.to_string();
     match rejection {
-        Rejection::GrantRefused { .. } => IssueError::PermissionDenied(text),
+        // The rejection's frozen wire format has no typed cause, so the local state supplies it.
+        Rejection::GrantRefused { reason } => match missing_namespace(state, identity) {
+            Some(namespace) => IssueError::namespace_not_found(namespace),
+            None => IssueError::denied(reason),
+        },
         Rejection::Halted => IssueError::Halted,
         Rejection::IssuerRefused { .. } => IssueError::IssuerRefused(text),
         Rejection::DeadlinePassed { .. } => IssueError::OutcomeUnknown,

@@ -13,6 +13,7 @@ pub mod connected;
 pub mod context;
 pub mod datacenters;
 pub mod desk;
+pub mod error_reason;
 pub mod federation_token;
 pub(crate) mod first_contact;
 pub mod grpc_client;

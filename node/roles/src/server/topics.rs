@@ -15,6 +15,7 @@ use carrack_authority::{
     id::{Digest, FeatureLevel, Revision},
     levels::readers::is_readable,
     spiffe::Name,
+    stable_text::PERMISSION_DENIED,
 };
 use carrack_proto::{
     agent::{Nothing, follow_response::Told},
@@ -202,7 +203,7 @@ impl Topics {
         let now = self.replica.log_time();
         let Some(token) = state.acl().token_of_secret(secret, now) else { return Told::NoToken(Nothing {}) };
         if state.is_stale(token, now, self.token_staleness_max) {
-            return Told::Refused(super::desk::TOKEN_IS_STALE.into());
+            return Told::Refused(format!("{PERMISSION_DENIED}{}", super::desk::TOKEN_IS_STALE));
         }
         Told::Rights(rights_to_wire(&RightsTold {
             accessor: token.accessor,

@@ -5,6 +5,7 @@ use carrack_authority::{
     plan::rotate::{Held, Lacks, LacksHere, Next, Rotate, Waits},
     rotation::Rotation,
     spiffe::Name,
+    stable_text::FORCE_ACTIVATE,
     state::Depends,
     time::Timestamp,
 };
@@ -47,7 +48,7 @@ pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> Strin
         Waits::Decision => {
             let waited = span::format(rotation.ack_timeout);
             format!(
-                "it has waited for {waited}: `carrack ca rotate --force-activate` continues without the agents and servers that do not have \
+                "it has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` continues without the agents and servers that do not have \
                  the new root yet; they rely on the bridge"
             )
         }

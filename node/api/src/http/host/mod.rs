@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
-use carrack_authority::{given::Given, spiffe::Name};
+use carrack_authority::{given::Given, spiffe::Name, stable_text::without_denied_prefix};
 use carrack_host::{
     config::duration,
     log,
@@ -131,10 +131,9 @@ async fn respond(edge: Arc<HostEdge>, route: Option<&'static Route>, request: Re
             servers::ask(edge, request).await
         }
         Some(route) => answer(edge, route, request).await,
-        None if request.uri().path() == BOOTSTRAP => Err(HttpError::PermissionDenied(
-            "the first management token is made on the machine of a server: run `carrack acl bootstrap` there".into(),
-        )
-        .before_body(&Unread::of(&request))),
+        None if request.uri().path() == BOOTSTRAP => {
+            Err(HttpError::BootstrapNotLocal("").before_body(&Unread::of(&request)))
+        }
         None if is_answered_by_servers(request.uri().path()) => servers::ask(edge, request).await,
         None => Err(not_here::explain(request.uri().path()).before_body(&Unread::of(&request))),
     };
@@ -201,9 +200,7 @@ async fn enter(
 fn of_unknown(error: UnknownError) -> HttpError {
     match error {
         UnknownError::Nobody => HttpError::AclNotFound,
-        UnknownError::Refused(reason) => {
-            HttpError::PermissionDenied(reason.trim_start_matches("Permission denied: ").to_owned())
-        }
+        UnknownError::Refused(reason) => HttpError::PermissionDenied(without_denied_prefix(&reason).into()),
         UnknownError::Unavailable(_) | UnknownError::NoAnswer(_) => HttpError::Unavailable(error.to_string()),
     }
 }

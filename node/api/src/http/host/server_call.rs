@@ -33,7 +33,7 @@ pub(crate) async fn call(
     let is_write = request.method != Method::GET;
     let channel = link.channel(REACHED_WITHIN).await.ok_or_else(|| {
         let trouble = followed.heard().trouble.unwrap_or_else(|| "none has been asked yet".into());
-        HttpError::Unavailable(format!("a server has to answer this, and this agent reaches none: {trouble}"))
+        HttpError::NoServerReachable(trouble)
     })?;
     let client = CallsClient::new(channel).max_decoding_message_size(WAN_MESSAGE_BYTES_MAX);
     let mut client = client.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::login::METHODS_MAX;
+use carrack_authority::{login::METHODS_MAX, stable_text::PLATFORM_KEYS};
 use carrack_host::{
     jwt::token::{SignedToken, VerifiedPayload},
     log,
@@ -71,8 +71,7 @@ impl FetchState {
     fn verify<'a>(&self, endpoint: &KeyEndpoint, token: &SignedToken<'a>) -> Result<VerifiedToken<'a>, VerifyError> {
         let Some(provider) = self.keys_newer_than(KEY_AGE_MAX) else {
             let error = self.error.as_deref().unwrap_or("no fetch has finished");
-            // The CLI recognizes the start of this message.
-            return Err(VerifyError::Unavailable(format!("the keys at {endpoint} cannot be fetched: {error}")));
+            return Err(VerifyError::Unavailable(format!("{PLATFORM_KEYS}{endpoint} cannot be fetched: {error}")));
         };
         match (provider.keys.verify(token), &self.error) {
             (Ok(payload), _) => Ok(VerifiedToken { payload, discovered_issuer: provider.issuer.clone() }),

@@ -12,6 +12,7 @@ use carrack_authority::{
     levels::LOGINS,
     login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule},
     spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
 };
 use carrack_outside::platform::kubernetes::KUBERNETES;
 use serde::Serialize;
@@ -143,7 +144,8 @@ pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
     let read = |view: &View| {
         let method = view.state().logins().method(&name);
-        let method = method.ok_or_else(|| HttpError::NotFound("ACL not found: no auth method has this name".into()))?;
+        let method =
+            method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
         MethodEntry::of(&call, view, method)
     };
     Ok(not_kept(call.read(WatchKey::Policies, read).await?))
@@ -161,7 +163,7 @@ pub(in crate::http) async fn update(call: Call) -> Result<Response, HttpError> {
     let draft = MethodDraft::read(&call.body, Some(&name))?;
     let view = call.committed_view().await?;
     if view.state().logins().method(&name).is_none() {
-        return Err(HttpError::NotFound("ACL not found: no auth method has this name".into()));
+        return Err(HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")));
     }
     write(&call, draft).await
 }

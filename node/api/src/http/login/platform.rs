@@ -1,6 +1,6 @@
 //! What an auth method takes for a proof, by its type: Kubernetes' word, or a signature.
 
-use carrack_authority::{State, given::Given, login::AuthMethod, spiffe::Name};
+use carrack_authority::{State, given::Given, login::AuthMethod, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD};
 use carrack_host::{jwt::token::UnverifiedToken, log};
 use carrack_outside::platform::kubernetes::{
     ANNOTATION, KUBERNETES, Proven, Trouble, account::Account, settings::Settings,
@@ -112,7 +112,7 @@ impl Platform {
                 let verified = match call.edge.platform_keys.verify(&settings.keys, &token).await {
                     Ok(verified) => verified,
                     Err(VerifyError::Refused(reason)) => return Err(refuse(reason)),
-                    Err(VerifyError::Unavailable(reason)) => return Err(HttpError::Unavailable(reason)),
+                    Err(VerifyError::Unavailable(reason)) => return Err(HttpError::PlatformUnavailable(reason)),
                 };
                 let issuer = verified.discovered_issuer.as_deref();
                 let fields = settings.check_claims(&verified.payload, issuer, call.now()).map_err(refuse)?;
@@ -161,11 +161,11 @@ fn of_trouble(method: &Name, trouble: &Trouble) -> HttpError {
         Trouble::Busy => return HttpError::RateLimited { retry_after: RETRY_AFTER },
         Trouble::Reviewer(why) => {
             format!(
-                "the auth method `{method}` cannot look at this token, because of its own (ServiceAccountJWT): {why}"
+                "{PLATFORM_AUTH_METHOD}{method}` cannot look at this token, because of its own (ServiceAccountJWT): {why}"
             )
         }
-        Trouble::Away(why) => format!("the auth method `{method}` cannot ask the Kubernetes API server: {why}"),
+        Trouble::Away(why) => format!("{PLATFORM_AUTH_METHOD}{method}` cannot ask the Kubernetes API server: {why}"),
     };
     log::warn!(method = method.as_str(), "{text}");
-    HttpError::Unavailable(text)
+    HttpError::PlatformUnavailable(text)
 }

@@ -8,6 +8,7 @@ use carrack_authority::{
     levels::LOGINS,
     login::{BindKind, BindingRule},
     spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
 };
 use carrack_outside::platform::kubernetes::KUBERNETES;
 use serde::Serialize;
@@ -165,7 +166,7 @@ fn id(call: &Call) -> Result<Uuid, HttpError> {
 
 fn found(state: &State, id: Uuid) -> Result<&BindingRule, HttpError> {
     let rule = state.logins().rule(&id).map(|rule| &**rule);
-    rule.ok_or_else(|| HttpError::NotFound("ACL not found: no binding rule has this ID".into()))
+    rule.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no binding rule has this ID")))
 }
 
 fn bad(text: impl std::fmt::Display) -> HttpError {

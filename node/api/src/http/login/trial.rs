@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use axum::response::Response;
-use carrack_authority::{given::Given, login::AuthMethod};
+use carrack_authority::{given::Given, login::AuthMethod, stable_text::BINDING_RULE_TEST};
 use carrack_host::log;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -69,7 +69,7 @@ pub(super) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried])
         None if attributes.is_empty() => "who has proven nothing that a rule could ask for".into(),
         None => format!("who has proven {}", attributes.join(" ")),
     };
-    let mut command = format!("carrack acl binding-rule test --method {}", method.name);
+    let mut command = format!("{BINDING_RULE_TEST} --method {}", method.name);
     if !attributes.is_empty() {
         command.push_str(" --attributes");
     }
@@ -84,7 +84,7 @@ pub(super) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried])
         "no binding rule of the auth method `{}` gives anything to {who}: `{command}` shows why{failure}{note}",
         method.name
     );
-    HttpError::PermissionDenied(text)
+    HttpError::NoBindingRule(text)
 }
 
 /// What was proven, as `--attributes` takes it.

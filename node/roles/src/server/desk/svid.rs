@@ -78,22 +78,23 @@ impl IssuingDesk {
             return Err(IssueError::Unavailable(reason));
         }
         let cluster = state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter has not begun".into()))?;
-        let token: &Arc<Token> = state.acl().token(request.accessor, now).ok_or_else(|| {
-            IssueError::PermissionDenied(format!("Permission denied: token {} has ended", request.accessor))
-        })?;
+        let token: &Arc<Token> = state
+            .acl()
+            .token(request.accessor, now)
+            .ok_or_else(|| IssueError::denied(format!("token {} has ended", request.accessor)))?;
         if state.is_stale(token, now, self.token_staleness_max) {
-            return Err(IssueError::PermissionDenied(TOKEN_IS_STALE.into()));
+            return Err(IssueError::denied(TOKEN_IS_STALE));
         }
         let subject =
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), request.service.clone());
-        let may_be =
-            state.authorizer(token).may_be(&subject.path).map_err(|lacks| lacks.of(token.accessor).to_string());
-        may_be.map_err(|lacks| IssueError::PermissionDenied(format!("Permission denied: {lacks}")))?;
+        state.authorizer(token).may_be(&subject.path).map_err(|lacks| IssueError::denied(lacks.of(token.accessor)))?;
         // As the log has it for leaves.
         let within = request.service.namespace();
         if !state.has_namespace(within) {
-            let why = if state.namespace(within).is_some() { "is deleted" } else { "not found" };
-            return Err(IssueError::PermissionDenied(format!("Permission denied: namespace `{within}` {why}")));
+            return Err(match state.namespace(within) {
+                Some(_) => IssueError::denied(format!("namespace `{within}` is deleted")),
+                None => IssueError::namespace_not_found(within),
+            });
         }
         Ok((subject, state.clock().by_clocks(now)))
     }

@@ -1,0 +1,99 @@
+//! The errors of certificate issuance.
+
+use std::{fmt::Display, time::Duration};
+
+use carrack_authority::{
+    spiffe::Identity,
+    stable_text::{ACL_NOT_FOUND, NAMESPACE_PREFIX, NOT_FOUND_SUFFIX, PERMISSION_DENIED, RATE_LIMITED},
+    x509::csr::CsrError,
+};
+
+use super::ISSUE_WITHIN;
+use crate::server::error_reason::ErrorReason;
+
+/// Why no leaf was issued.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IssueError {
+    /// The request is at fault.
+    #[error("{0}")]
+    CallerMistake(String),
+    /// The CSR is malformed, or requests something that is never issued.
+    #[error("{}", carrack_raft::error_chain::chain_of(.0))]
+    CsrRefused(CsrError),
+    /// The CSR asks for another identity than the request names beside it.
+    #[error("the CSR asks for {asked}, and the request is for {named}")]
+    OtherIdentity {
+        /// What the CSR asks for.
+        asked: Identity,
+        /// What the request names.
+        named: Identity,
+    },
+    /// The token does not entitle to the identity.
+    #[error("{text}")]
+    PermissionDenied {
+        /// The whole message, as it is sent over gRPC.
+        text: String,
+        reason: Option<ErrorReason>,
+    },
+    /// The CSR asks for a DNS name that is not its service's, or that the root's name constraints exclude.
+    #[error("{0}")]
+    ForeignDnsName(String),
+    /// Too many requests.
+    #[error("{RATE_LIMITED}: {reason}")]
+    RateLimited {
+        /// Which limit.
+        reason: String,
+        /// When to come back.
+        retry_after: Duration,
+    },
+    /// The table of leaves, or the token's share of it, is full until some leaves expire.
+    #[error("{RATE_LIMITED}: {0}")]
+    ShareUsed(String),
+    /// Issuing is halted.
+    #[error("issuing is halted in this datacenter; an operator resumes it with `carrack ca unhalt`")]
+    Halted,
+    /// Issuing may be halted: this secondary has had no contact with the primary for too long.
+    #[error("{0}")]
+    HaltUnknown(String),
+    /// Too few servers have free space for another record.
+    #[error("{0}")]
+    NoRoom(String),
+    /// This server cannot issue now.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Another issuer replaced this one while the leaf was signed.
+    #[error("{0}")]
+    IssuerRefused(String),
+    /// The log did not answer in time: the server drops the certificate, although a record of it may exist.
+    #[error("outcome unknown: the certificate was not recorded within {} s and is dropped; ask for a new one", ISSUE_WITHIN.as_secs())]
+    OutcomeUnknown,
+}
+
+impl IssueError {
+    /// A missing permission. The message gets Consul's prefix.
+    pub fn denied(why: impl Display) -> Self {
+        Self::PermissionDenied { text: format!("{PERMISSION_DENIED}{why}"), reason: None }
+    }
+
+    pub fn token_not_found() -> Self {
+        Self::PermissionDenied { text: ACL_NOT_FOUND.into(), reason: Some(ErrorReason::TokenNotFound) }
+    }
+
+    pub fn namespace_not_found(namespace: &str) -> Self {
+        let text = format!("{PERMISSION_DENIED}{NAMESPACE_PREFIX}{namespace}`{NOT_FOUND_SUFFIX}");
+        Self::PermissionDenied { text, reason: Some(ErrorReason::NamespaceNotFound) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_agents_recognize_a_missing_namespace() {
+        assert_eq!(
+            IssueError::namespace_not_found("shop").to_string(),
+            "Permission denied: namespace `shop` not found"
+        );
+    }
+}
