@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use carrack_api::http::parameters::BOOTSTRAP_SECRET;
+use carrack_api::http::{error::ERROR_CODE, parameters::BOOTSTRAP_SECRET};
 use carrack_authority::{root::Ca, x509::pem};
 use carrack_host::{
     network::Network,
@@ -14,7 +14,10 @@ use carrack_host::{
     },
 };
 use carrack_raft::ports::BoxedStream;
-use carrack_roles::server::grpc_client::connect;
+use carrack_roles::server::{
+    error_reason::{ERROR_REASON, ErrorReason},
+    grpc_client::connect,
+};
 use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, client::conn::http1::SendRequest};
@@ -58,6 +61,10 @@ pub struct Client {
 pub struct Answer {
     /// The HTTP status.
     pub status: u16,
+    /// `X-Carrack-Error-Code`; empty if the response has none.
+    pub code: String,
+    /// `X-Carrack-Error-Reason`.
+    pub reason: Option<ErrorReason>,
     /// `X-Consul-Index`.
     pub index: Option<u64>,
     /// Whether it came from an agent's memory.
@@ -84,7 +91,7 @@ impl Answer {
 
     /// Whether the server says that the write may or may not have happened.
     pub fn is_unknown(&self) -> bool {
-        self.status >= 500 && self.text().contains("unknown")
+        self.code == "outcome_unknown"
     }
 }
 
@@ -169,13 +176,17 @@ impl Client {
         let response = connection.send_request(request).await.map_err(|error| Lost::NoAnswer(error.to_string()))?;
         let status = response.status().as_u16();
         let index = response.headers().get("X-Consul-Index").and_then(|index| index.to_str().ok()?.parse().ok());
+        let code =
+            response.headers().get(ERROR_CODE).and_then(|code| code.to_str().ok()).unwrap_or_default().to_owned();
+        let reason = response.headers().get(ERROR_REASON);
+        let reason = reason.and_then(|reason| ErrorReason::from_response(Some(reason.as_bytes()), status, ""));
         let is_cached = response.headers().get("X-Cache").is_some_and(|cache| cache == "HIT");
         let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
         let body = body.map_err(|error| Lost::NoAnswer(error.to_string()))?.to_bytes();
         let what = format!("the answer of {host} to {} {}", call.method, call.path);
         let seen = if matches!(self.way, Way::Loopback) { without_key(&body) } else { body.clone() };
         self.shared.saw(Seen::Told(Told::Answered { what, body: seen }));
-        Ok(Answer { status, index, is_cached, body })
+        Ok(Answer { status, code, reason, index, is_cached, body })
     }
 
     async fn stream(&self, host: &str) -> std::io::Result<BoxedStream> {

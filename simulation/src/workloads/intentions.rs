@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::time::Timestamp;
+use carrack_roles::server::error_reason::ErrorReason;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 
@@ -111,7 +112,7 @@ impl Writer {
         worker.shared.count_operation("read an intention", answer.is_success() || answer.status == 404);
         let found = match answer.status {
             200 => answer.json()["Description"].as_str().map(str::to_owned),
-            404 if answer.text().contains("Intention not found") => None,
+            404 if answer.reason == Some(ErrorReason::IntentionNotFound) => None,
             _ => return,
         };
         let possible = self.possible.entry(pair.clone()).or_insert_with(|| Possible(BTreeSet::from([None])));

@@ -169,7 +169,7 @@ fn written(answer: &Result<Http, Lost>) -> Outcome {
             let revision = answer.json()["ModifyIndex"].as_u64().map(Revision);
             Outcome::Ok(Answer::Done { revision })
         }
-        Ok(answer) if answer.status < 500 || answer.text().contains("No cluster leader") => Outcome::Refused,
+        Ok(answer) if answer.status < 500 || answer.code == "no_leader" => Outcome::Refused,
         Err(Lost::NotSent(_)) => Outcome::Refused,
         Ok(_) | Err(Lost::NoAnswer(_)) => Outcome::Unknown,
     }

@@ -107,7 +107,7 @@ impl Prover {
         if answer.status == 503 && state.clock().is_too_far_ahead() && answer.text().contains("clock set-back") {
             return true;
         }
-        if answer.status == 503 && state.is_halted() && answer.text().contains("halted") {
+        if answer.status == 503 && state.is_halted() && matches!(answer.code.as_str(), "halted" | "halt_unknown") {
             return true;
         }
         let Some(most) = self.shared.scenario.federation.token_staleness_max else { return false };
@@ -119,7 +119,7 @@ impl Prover {
     fn is_halt_unknown(&self, state: &State, now: Timestamp, answer: &Answer) -> bool {
         let Some(most) = self.shared.scenario.federation.halt_staleness_max else { return false };
         let is_silent = state.progress(Table::Ca).heard_at.plus(most) < now;
-        is_silent && answer.text().contains("for longer than ca.halt_staleness_max")
+        is_silent && answer.code == "halt_unknown"
     }
 
     /// Writes a policy and reads it again until that succeeds.

@@ -1,6 +1,7 @@
 //! Tokens of one datacenter: they are honoured there, also when the primary makes another one with their public id or their secret, and
 //! nowhere else (Consul's CVE-2020-13170).
 
+use carrack_roles::server::error_reason::ErrorReason;
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -111,7 +112,7 @@ async fn read_self(holder: &mut Client, host: &str) -> Option<Option<String>> {
     let answer = holder.call(host, call).await.ok()?;
     match answer.status {
         200 => Some(answer.json()["AccessorID"].as_str().map(str::to_owned)),
-        403 if answer.text().contains("ACL not found") => Some(None),
+        403 if answer.reason == Some(ErrorReason::TokenNotFound) => Some(None),
         _ => None,
     }
 }
