@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -27,7 +27,7 @@ impl MutatedBuild {
     pub(super) fn new(root: &Path, mutants: &[Mutant]) -> anyhow::Result<Self> {
         let (source, target) = (root.join(SCRATCH).join("source"), root.join(SCRATCH).join("target"));
         copy(root, &source, "", &catalog::mutated_files(root, mutants)?)?;
-        let mut cargo = Command::new(env!("CARGO"));
+        let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args(["build", "--locked", "--profile", "simulation", "--package", "carrack-simulation"]);
         cargo.arg("--manifest-path").arg(source.join("Cargo.toml")).arg("--target-dir").arg(&target);
         let status = cargo.current_dir(root).status().context("cannot start cargo")?;
