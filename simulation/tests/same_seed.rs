@@ -26,7 +26,7 @@ fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another(
 
 #[test]
 fn a_failing_seed_says_how_to_see_it_again_and_fails_the_command() {
-    // With this latency, no election can succeed.
+    // With this latency, the first request times out and its host fails.
     let mut world: Value = serde_json::from_str(include_str!("../seeds/clock-behind-the-log.json")).unwrap();
     for latency in ["latency_min", "latency_max"] {
         world["scenario"][latency]["secs"] = 30.into();
@@ -36,7 +36,7 @@ fn a_failing_seed_says_how_to_see_it_again_and_fails_the_command() {
     let output = simulator(&["replay", "--file", &file]);
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8_lossy(&output.stderr);
-    for expected in ["seed 38 FAILED", "liveness", "configuration: {", &format!("replay --file {file}"), "the last "] {
+    for expected in ["seed 38 FAILED", "no_panic", "configuration: {", &format!("replay --file {file}"), "the last "] {
         assert!(said.contains(expected), "{expected} is not in: {said}");
     }
 }

@@ -4,7 +4,6 @@ use std::{
     fs,
     io::{Read, Write},
     net::TcpStream,
-    thread,
 };
 
 use carrack_tests::{agent::Agent, cluster::Cluster, wait};
@@ -45,20 +44,19 @@ fn who_waits_for_a_change_is_answered_when_the_agent_stops() {
     let mut agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     expect_leaf(&client, "web");
-    let waiting = {
-        let (client, path) = (client.clone(), format!("{ROOTS}?index=999999&wait=5m"));
-        thread::spawn(move || get(&client, &path))
+    // The agent starts a pipelined request as soon as it has responded to the previous one, so that response shows that the query waits.
+    let request = |path: &str| {
+        format!("GET {path} HTTP/1.1\r\nHost: {}\r\nX-Consul-Token: {}\r\n\r\n", agent.http, cluster.token)
     };
-    wait::until("the query to wait", || {
-        let metrics = get(&client, "/metrics").body;
-        let open = metrics.lines().filter(|line| line.starts_with("carrack_connections{"));
-        let open: u32 = open.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u32>().ok()).sum();
-        // This one is the other.
-        wait::holds(open >= 2, || metrics.clone())
-    });
+    let requests = request(ROOTS) + &request(&format!("{ROOTS}?index=999999&wait=5m"));
+    let mut connection = TcpStream::connect(agent.http).expect("the agent accepts connections");
+    connection.write_all(requests.as_bytes()).expect("the requests are sent");
+    connection.peek(&mut [0]).expect("the first response arrives");
     assert!(agent.stop(), "it ends well");
-    let answer = waiting.join().expect("it is answered");
-    assert!(answer.status == 503 && answer.body.contains("ask again"), "{} {}", answer.status, answer.body);
+    let mut responses = String::new();
+    connection.read_to_string(&mut responses).expect("the agent closes the connection");
+    assert!(responses.starts_with("HTTP/1.1 200 "), "{responses}");
+    assert!(responses.contains("HTTP/1.1 503 ") && responses.contains("ask again"), "{responses}");
 }
 
 #[test]
