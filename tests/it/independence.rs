@@ -174,6 +174,8 @@ async fn a_secondary_that_is_cut_off_for_too_long_issues_nothing_until_it_hears_
     assert!((DAY - 600..=DAY).contains(&left), "not as long as its issuer lives: {status}");
     primary.places[0].stop().await;
 
+    // Stop the server before the agent's clock advances, or the agent could still renew its certificate.
+    secondary.places[0].stop().await;
     clock.set_ahead(2 * DAY);
     sleep_until_day(&mut secondary, 2).await?;
     until("it could issue", || issues(&secondary)).await?;
