@@ -54,7 +54,7 @@ fn features(selection: &[&str]) -> BTreeSet<String> {
         .expect("cargo can be started");
     assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
     let text = String::from_utf8_lossy(&tree.stdout).replace(" (proc-macro)", "").replace(" (*)", "");
-    // The features of our own crates select optional providers and tests.
+    // The features of workspace crates select optional providers and tests.
     text.lines().filter(|line| line.contains('|') && !line.starts_with("carrack")).map(str::to_owned).collect()
 }
 

@@ -20,22 +20,22 @@ pub enum IssueError {
     /// The CSR is malformed, or requests something that is never issued.
     #[error("{}", carrack_raft::error_chain::chain_of(.0))]
     CsrRefused(CsrError),
-    /// The CSR asks for another identity than the request names beside it.
+    /// The identity in the CSR differs from the identity in the request.
     #[error("the CSR asks for {asked}, and the request is for {named}")]
     OtherIdentity {
-        /// What the CSR asks for.
+        /// The identity in the CSR.
         asked: Identity,
-        /// What the request names.
+        /// The identity in the request.
         named: Identity,
     },
-    /// The token does not entitle to the identity.
+    /// The token lacks permission for the identity.
     #[error("{text}")]
     PermissionDenied {
         /// The whole message, as it is sent over gRPC.
         text: String,
         reason: Option<ErrorReason>,
     },
-    /// The CSR asks for a DNS name that is not its service's, or that the root's name constraints exclude.
+    /// The CSR requests a DNS name that is not its service's, or that the root's name constraints exclude.
     #[error("{0}")]
     ForeignDnsName(String),
     /// Too many requests.
