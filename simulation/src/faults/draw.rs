@@ -73,6 +73,7 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<Planned> {
     plan.extend(rotations::after_theft(scenario, &mut seed.stream("stolen servers")));
     rotations::take_back_twice(&mut plan, &mut seed.stream("roll backs said twice"));
     partial::hold_a_vote(&mut plan, scenario, &mut seed.stream("held votes"));
+    rotations::add_rollback_race(&mut plan, scenario, &mut seed.stream("rollback races"));
     in_order(plan)
 }
 

@@ -279,6 +279,8 @@ pub enum Action {
     RotateToOtherProvider(RotatedKey),
     /// Takes the rotation under way back, or the last one.
     RollBack,
+    /// Forces the rotation in progress, unless that would cut off a verifier.
+    ForceRotation,
     /// Sets the log's time back to the servers' clocks where it is ahead of them.
     SetTimeBack,
     /// Replaces the root of the server CA.
@@ -361,6 +363,7 @@ impl Fault {
             Self::Operator(Action::RotateWithoutBridge(_)) => "rotation without a bridge",
             Self::Operator(Action::RotateToOtherProvider(_)) => "change of the provider",
             Self::Operator(Action::RollBack) => "roll back",
+            Self::Operator(Action::ForceRotation) => "forced rotation",
             Self::Operator(Action::SetTimeBack) => "time set back",
             Self::Operator(Action::RotateServerCa) => "rotation of the server CA",
             Self::Operator(Action::RevokeServer) => "revocation of a server",

@@ -5,13 +5,17 @@ use std::time::Duration;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    Action, Fault, Planned, RotatedKey, Step,
+    Action, Fault, Planned, RotatedKey, Step, Target,
     draw::{gap, seconds},
 };
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 
 /// The number of rotations in a minute where there are any and their rate is the middle one.
 const EACH_MINUTE: f64 = 3.0;
+
+/// The time that [`add_rollback_race`] reserves at the start of a run. A secondary records an unchanged table every 30 s, and only then
+/// is its copy compared with the primary's.
+const ROLLBACK_RACE: Duration = Duration::from_secs(40);
 
 /// The rotations of a seed: half of the worlds have none.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
@@ -57,6 +61,34 @@ pub(super) fn take_back_twice(plan: &mut Vec<Planned>, random: &mut Stream) {
         }
     }
     plan.extend(again);
+}
+
+/// In one long federated run of sixteen, the primary rolls back a rotation that a secondary has replicated but not yet activated.
+///
+/// One server of the secondary cannot create its issuer, which delays the activation there. A new server of the primary cannot create an
+/// issuer under the previous root, so that root stays prepared while the secondary retires it.
+pub(super) fn add_rollback_race(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Stream) {
+    if scenario.datacenters() == 1 || scenario.chaos < ROLLBACK_RACE || !random.random_ratio(1, 16) {
+        return;
+    }
+    let secondary = random.random_range(1..scenario.datacenters());
+    let key = *RotatedKey::ALL.choose(random).expect("there are kinds");
+    let steps = [
+        (0, 9, secondary, Fault::SignerFails(Target::Follower(0))),
+        (1, 0, PRIMARY, Fault::Operator(Action::Rotate(key))),
+        (3, 0, PRIMARY, Fault::Operator(Action::ForceRotation)),
+        (4, 0, PRIMARY, Fault::Operator(Action::AddServer)),
+        (7, 33, PRIMARY, Fault::SignerFails(Target::Any(scenario.servers))),
+        (8, 0, PRIMARY, Fault::Operator(Action::RollBack)),
+    ];
+    plan.retain(|planned| planned.at >= ROLLBACK_RACE);
+    plan.extend(steps.map(|(at, lasts, datacenter, fault)| Planned {
+        number: 0,
+        at: Duration::from_secs(at),
+        lasts: Duration::from_secs(lasts),
+        datacenter,
+        fault,
+    }));
 }
 
 /// Adds a rotation, and what befalls it.

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::{ANSWER_WITHIN, Worker, client_host};
 use crate::{
     client::{Answer, Call},
+    faults::{Action, Fault, Planned},
     marks::Mark,
     trace::Kind,
     world::{PRIMARY, datacenter_name},
@@ -28,7 +29,9 @@ struct Written {
 }
 
 pub(super) async fn run(mut worker: Worker) {
-    if worker.host != client_host(0) {
+    // Each write sends the roots to the secondaries again, which would hide the race that a forced rotation sets up.
+    let is_forced = |planned: &Planned| matches!(planned.fault, Fault::Operator(Action::ForceRotation));
+    if worker.host != client_host(0) || worker.shared.scenario.plan.iter().any(is_forced) {
         return;
     }
     // Every datacenter has the primary's: with its name both reads and writes are answered there.

@@ -235,6 +235,7 @@ impl Operator {
             }
             Job::Do(_, Action::RevokeServer) => self.revoke_server().await,
             Job::Do(at, Action::RollBack) => self.roll_back(at, deadline).await,
+            Job::Do(at, Action::ForceRotation) => self.force_rotation(at, deadline).await,
             Job::Undo(at, Action::SetTimeBack) => self.set_time_back(at, deadline).await,
             Job::Do(_, Action::SetTimeBack) | Job::Undo(..) => Ok(()),
             Job::Rejoin(host) => {
@@ -427,6 +428,18 @@ impl Operator {
         if answer.is_success() && self.random.random_ratio(1, 2) {
             self.until_answered(datacenter, deadline, "PUT", path, body, is_decided).await?;
         }
+        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
+    }
+
+    async fn force_rotation(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
+        let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
+        let id = status["Rotation"]["ID"].as_u64().ok_or("no rotation is in progress")?;
+        if status["Rotation"]["CutOffIfForced"].as_array().is_some_and(|verifiers| !verifiers.is_empty()) {
+            return Err("forcing the rotation would cut off verifiers".into());
+        }
+        let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let (path, body) = (format!("/v1/carrack/ca/rotation/{id}"), json!({"Action": "force"}));
+        let answer = self.until_answered(datacenter, deadline, "PUT", &path, Some(body), is_decided).await?;
         if answer.is_success() { Ok(()) } else { Err(answer.text()) }
     }
 
