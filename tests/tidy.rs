@@ -137,7 +137,7 @@ fn released_types_of_the_log_and_of_messages_stay_as_they_are() {
     let stored = sources.iter().filter(|(path, _)| {
         ["authority/src/", "proto/src/stored/", "raft/src/network/"].iter().any(|folder| path.starts_with(folder))
     });
-    let today = stored.flat_map(|(_, text)| stored::shapes(text)).collect();
+    let today = stored::shapes(&stored.map(|(_, text)| text.as_str()).collect::<String>());
     let levels = sources.iter().find(|(path, _)| path == "authority/src/levels.rs").expect("levels have a file");
     expect_none(&stored::violations(stored::RELEASED, &today, &levels.1));
 }

@@ -1,12 +1,12 @@
-//! Types that are stored or sent never change once they are released: their fields stay as they are, and an enum grows at its end, by
-//! variants that have a feature level. `stored.txt` has them as commit 980312d wrote them; names of fields do not matter, nor the place
-//! of a type.
+//! A stored or transmitted type never changes after its release. Its fields stay the same, and an enum only gains variants at its
+//! end, each with a feature level. `stored.txt` lists the released types by their serde names, because level gating uses those.
+//! Field names and the location of a type do not matter.
 
 use std::collections::BTreeMap;
 
 use super::scan::{Token, tokens};
 
-/// The types of the first released format: `enum` or `struct`, the name, the variants or the types of the fields.
+/// One line for each released type and feature level: `enum` or `struct`, the name, and the variants or field types.
 pub(crate) const RELEASED: &str = include_str!("stored.txt");
 /// The variants of these have their levels in exhaustive matches, which the compiler checks.
 const MATCHED: [&str; 2] = ["Command", "StateRecord"];
@@ -14,9 +14,31 @@ const MATCHED: [&str; 2] = ["Command", "StateRecord"];
 /// Types by `enum` or `struct` and their name, with their variants or the types of their fields.
 pub(crate) type Shapes = BTreeMap<String, Vec<String>>;
 
-/// Every type of a source that serde writes.
+/// The tokens of `source`, in which each type and variant with `#[serde(rename)]` has its serde name.
+fn tokens_with_serde_names(source: &str) -> Vec<Token<'_>> {
+    let (mut all, mut types) = (tokens(source), BTreeMap::new());
+    for (index, line) in source.lines().enumerate() {
+        let Some(name) = line.trim().strip_prefix("#[serde(rename = \"").and_then(|rest| rest.strip_suffix("\")]"))
+        else {
+            continue;
+        };
+        let start = all.partition_point(|token| token.line <= index + 1);
+        let mut declaration = all[start..].iter().take_while(|token| token.line == index + 2);
+        if declaration.any(|token| matches!(token.text, "struct" | "enum")) {
+            types.extend(declaration.next().map(|token| (token.text, name)));
+        } else if all[start].text.starts_with(char::is_uppercase) {
+            all[start].text = name;
+        }
+    }
+    for token in &mut all {
+        token.text = types.get(token.text).unwrap_or(&token.text);
+    }
+    all
+}
+
+/// Every type in `source` that derives `Serialize`.
 pub(crate) fn shapes(source: &str) -> Shapes {
-    let (all, mut found, mut is_written) = (tokens(source), Shapes::new(), false);
+    let (all, mut found, mut is_written) = (tokens_with_serde_names(source), Shapes::new(), false);
     for (place, token) in all.iter().enumerate() {
         match token.text {
             "derive" => is_written = inside(&all[place + 1..]).iter().any(|token| token.text == "Serialize"),
@@ -101,7 +123,7 @@ pub(crate) fn lines(shapes: &Shapes) -> String {
 
 /// What of today's types is not what was released. `levels`: the source that gives new variants their levels.
 pub(crate) fn violations(released: &str, today: &Shapes, levels: &str) -> Vec<String> {
-    released.lines().flat_map(|line| violations_of(line, today, levels)).collect()
+    released.lines().filter(|line| !line.starts_with('#')).flat_map(|line| violations_of(line, today, levels)).collect()
 }
 
 fn violations_of(line: &str, today: &Shapes, levels: &str) -> Vec<String> {
@@ -144,8 +166,8 @@ mod tests {
         pub enum Kind {
             /// Text.
             One,
-            #[serde(rename = \"x\")]
-            Two(Box<X<u8, u8>>),
+            #[serde(rename = \"Two\")]
+            Second(Box<X<u8, u8>>),
             Three { a: std::time::Duration, b: [u8; 3] },
         }";
     const LINES: &str =
@@ -155,6 +177,12 @@ mod tests {
     fn a_type_is_its_fields_in_their_order() {
         assert_eq!(lines(&shapes(SOURCE)), LINES);
         assert_eq!(violations(LINES, &shapes(SOURCE), ""), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_renamed_type_keeps_its_serde_name_where_it_is_declared_and_used() {
+        let source = "#[derive(Serialize)]\n#[serde(rename = \"Old\")]\nstruct New(u8);\n#[derive(Serialize)]\nstruct User(New);";
+        assert_eq!(lines(&shapes(source)), "struct Old: u8\nstruct User: Old\n");
     }
 
     #[test]
