@@ -67,7 +67,7 @@ fn only_the_simulator_replaces_the_internal_parameters() {
     let sources = files::rust_sources();
     let installers = sources.iter().filter(|(_, text)| text.contains(concat!("Parameters::", "install(")));
     let paths: Vec<&str> = installers.map(|(path, _)| path.as_str()).collect();
-    assert_eq!(paths, ["authority/src/parameters.rs", "simulation/src/world/mod.rs"]);
+    assert_eq!(paths, ["authority/src/parameters.rs", "simulation/src/world.rs"]);
 }
 
 #[test]
