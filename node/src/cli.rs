@@ -64,7 +64,7 @@ use std::{
 };
 
 use carrack_authority::id::FeatureLevel;
-use carrack_host::terminal_text::{multi_line, with_continuation_marks};
+use carrack_base::terminal_text::{multi_line, with_continuation_marks};
 use clap::{Parser, Subcommand};
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ pub mod cli;
 #[cfg(test)]
 mod manual;
 #[cfg(test)]
-#[path = "../host/src/printed.rs"]
+#[path = "../base/src/printed.rs"]
 mod printed;
 #[cfg(test)]
 mod tests;

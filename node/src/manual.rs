@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use carrack_host::config::key::{AGENT, SERVER, Schema};
+use carrack_base::config::key::{AGENT, SERVER, Schema};
 use clap::{Arg, Command, CommandFactory as _};
 
 use crate::{

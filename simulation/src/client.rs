@@ -6,18 +6,18 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use carrack_api::http::{error::ERROR_CODE, parameters::BOOTSTRAP_SECRET};
 use carrack_authority::{root::Ca, x509::pem};
-use carrack_host::{
+use carrack_base::{
     network::Network,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
     },
 };
-use carrack_raft::ports::BoxedStream;
-use carrack_roles::server::{
+use carrack_daemon::server::{
     error_reason::{ERROR_REASON, ErrorReason},
     grpc_client::connect,
 };
+use carrack_raft::ports::BoxedStream;
 use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, client::conn::http1::SendRequest};

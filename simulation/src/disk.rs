@@ -17,7 +17,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use carrack_host::keys::store::KeyStore;
+use carrack_base::keys::store::KeyStore;
 use carrack_raft::{OpenEngine, ports::Files};
 
 use self::{

@@ -5,7 +5,7 @@ pub mod year;
 use std::time::Duration;
 
 use carrack_authority::{ca_config::CaConfig, key::KeyKind};
-use carrack_host::config::{RaftSettings, duration, key};
+use carrack_base::config::{RaftSettings, duration, key};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 

@@ -20,7 +20,7 @@ use std::{
 };
 
 use carrack_authority::{levels, parameters::Parameters};
-use carrack_host::config::{self, Config, Layers, Purpose};
+use carrack_base::config::{self, Config, Layers, Purpose};
 use rand::RngExt;
 use tokio::time::Instant;
 

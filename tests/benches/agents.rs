@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, ensure};
-use carrack_host::tls::client::ServerRoots;
+use carrack_base::tls::client::ServerRoots;
+use carrack_daemon::server::agent_token::AgentTokenText;
 use carrack_proto::agent::follow_response::Told;
-use carrack_roles::server::agent_token::AgentTokenText;
 use carrack_tests::{
     cluster::Cluster,
     grpc::{connect_agent, join_agent},
@@ -122,7 +122,7 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
 fn join(
     cluster: &mut Cluster,
     agents: usize,
-) -> anyhow::Result<Vec<carrack_host::keys::server_keys::ServerCredential>> {
+) -> anyhow::Result<Vec<carrack_base::keys::server_keys::ServerCredential>> {
     let client = cluster.any().client().with_token(&cluster.token);
     let grpc = cluster.any().grpc.to_string();
     let join = |number: usize| {

@@ -9,7 +9,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId},
     x509::{RequestedName, build_csr},
 };
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
     tls::client::ServerRoots,
 };

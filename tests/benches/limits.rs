@@ -13,7 +13,7 @@ use carrack_authority::{
         certificate::{IssuerProfile, RootProfile, make_root, sign_issuer},
     },
 };
-use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use tokio::time::Instant;
 
 /// How long each limit is measured.

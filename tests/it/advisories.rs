@@ -4,7 +4,7 @@
 use std::{fs, time::Duration};
 
 use bytes::Bytes;
-use carrack_host::tls::client::ServerRoots;
+use carrack_base::tls::client::ServerRoots;
 use carrack_tests::{
     cluster::Cluster,
     grpc::channel_to,

@@ -1,6 +1,6 @@
 //! An agent among bad neighbours and on a bad machine: it says what is wrong, serves nothing false, and recovers.
 
-use carrack_host::open_files::OpenFiles;
+use carrack_base::open_files::OpenFiles;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use carrack_host::tls::client::ServerRoots;
+use carrack_base::tls::client::ServerRoots;
 use carrack_proto::agent::{
     FollowRequest, FollowResponse, Subscribe, agents_client::AgentsClient, follow_request::Ask, follow_response::Told,
     subscribe::What,

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_assembly::{Server, Start};
 use carrack_authority::{
     Command,
     acl::{AccessorId, PolicyId, Token, token::secret_digest},
@@ -16,12 +15,13 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, RequestedName, build_csr},
 };
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
     machine::MachineClock,
 };
+use carrack_daemon::server::desk::{DnsNames, Granted, IssueRequest, Issued};
 use carrack_raft::ports::WallClock;
-use carrack_roles::server::desk::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_startup::{Server, Start};
 use carrack_tests::in_process::{Datacenter, until};
 use tokio::time::Instant;
 use uuid::Uuid;

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use carrack_authority::{federation::Table, time::Timestamp};
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     tls::workload::{Workload, shake_hands},
 };

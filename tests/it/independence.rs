@@ -3,8 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_assembly::{Agent, AgentOptions, AgentPorts, Start};
 use carrack_authority::{federation::Table, issuer::IssuerPhase, time::Timestamp};
+use carrack_startup::{Agent, AgentOptions, AgentPorts, Start};
 use carrack_tests::{
     http::{Answer, Http},
     in_process::{Datacenter, WrongClock, until},

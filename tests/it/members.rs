@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use carrack_assembly::Start;
 use carrack_authority::Command;
+use carrack_startup::Start;
 use carrack_tests::{
     cluster::Cluster,
     command::Carrack,

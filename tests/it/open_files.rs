@@ -6,7 +6,7 @@ use std::{
     time::SystemTime,
 };
 
-use carrack_host::open_files::OpenFiles;
+use carrack_base::open_files::OpenFiles;
 use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San},

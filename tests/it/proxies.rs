@@ -7,7 +7,7 @@ use carrack_authority::{
     spiffe::Identity,
     x509::{CertificateFacts, RequestedName, build_csr, pem},
 };
-use carrack_host::keys::{
+use carrack_base::keys::{
     aws_lc::AwsLcKeyMaker,
     secret::{KeyMaker, SecretKey},
 };

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use carrack_host::keys::sealing::{AgeSealer, Sealer};
+use carrack_base::keys::sealing::{AgeSealer, Sealer};
 use carrack_tests::{cluster::Cluster, wait};
 
 #[test]

@@ -11,8 +11,8 @@ use std::{
 };
 
 use carrack_api::http::routes::ROUTES;
-use carrack_host::keys::sealing::{AgeSealer, Sealer};
-use carrack_roles::server::join_token::JoinTokenText;
+use carrack_base::keys::sealing::{AgeSealer, Sealer};
+use carrack_daemon::server::join_token::JoinTokenText;
 use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San, pem},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::key::{KeyKind, Signer};
-use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 
 const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;

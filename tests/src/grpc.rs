@@ -8,7 +8,7 @@ use carrack_authority::{
     spiffe::{Identity, SpiffeId, SpiffePath},
     x509::{RequestedName, build_csr, pem},
 };
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     machine::MachineClock,
     network::Tcp,
@@ -18,12 +18,12 @@ use carrack_host::{
         identity::ServerIdentity,
     },
 };
+use carrack_daemon::server::agent_token::AgentTokenText;
 use carrack_proto::{
     agent::{JoinRequest, agents_client::AgentsClient},
     server::{SignRequest, SignResponse, certificates_client::CertificatesClient},
 };
 use carrack_raft::ports::WallClock;
-use carrack_roles::server::agent_token::AgentTokenText;
 use hyper_util::rt::TokioIo;
 use tonic::{
     Request, Status,

@@ -11,19 +11,19 @@ use std::{
     time::Duration,
 };
 
-use carrack_assembly::{Server, Start};
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name, time::Timestamp};
-use carrack_host::{
+use carrack_base::{
     config::{self, Config, Layers, LogFormat, LogSettings, Purpose},
     machine::MachineClock,
     telemetry::logs::{self, FILTER_VARIABLE},
 };
-use carrack_raft::ports::{Fatal, WallClock};
-use carrack_roles::server::{
+use carrack_daemon::server::{
     ServerPorts,
     federation_token::{FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token},
     join_token::{JOIN_TOKEN_TTL_DEFAULT, create_join_token},
 };
+use carrack_raft::ports::{Fatal, WallClock};
+use carrack_startup::{Server, Start};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 

@@ -15,7 +15,7 @@ use carrack_authority::{
     spiffe::{Identity, SpiffeId},
     x509::{RequestedName, build_csr, pem},
 };
-use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use serde_json::{Value, json};
 
 use crate::{

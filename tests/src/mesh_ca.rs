@@ -19,14 +19,14 @@ use carrack_authority::{
         served::Above,
     },
 };
-use carrack_host::{
+use carrack_base::{
     keys::{
         aws_lc::AwsLcKeyMaker, sealing::AgeSealer, secret::KeyMaker as _, server_keys::ServerKeys,
         store::MemoryKeyStore,
     },
     machine::{MachineClock, MachineEntropy},
 };
-use carrack_outside::provider::{
+use carrack_integrations::provider::{
     BridgeToSign, BuiltinProvider, CaProvider as _, IssuerToSign, RootHistory, RootRequest, SealTo, SuppliedRoot,
 };
 use carrack_raft::ports::{Entropy as _, WallClock as _};

@@ -1,5 +1,5 @@
-//! Which crate may know which: `tests -> { simulation, node } -> assembly -> api -> roles -> outside -> host -> { raft, federation } -> proto ->
-//! authority`, `outside -> aws-pca`, `outside -> pkcs11 -> authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
+//! Which crate may know which: `tests -> { simulation, node } -> startup -> api -> daemon -> integrations -> base -> { raft, federation } -> proto ->
+//! authority`, `integrations -> aws-pca`, `integrations -> pkcs11 -> authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
 
 use std::collections::BTreeSet;
 
@@ -13,16 +13,16 @@ const LAYERS: [&[&str]; 11] = [
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
     &["carrack-proto", "carrack-pkcs11"],
     &["carrack-raft", "carrack-federation"],
-    &["carrack-host"],
-    &["carrack-outside"],
-    &["carrack-roles"],
+    &["carrack-base"],
+    &["carrack-integrations"],
+    &["carrack-daemon"],
     &["carrack-api"],
-    &["carrack-assembly"],
+    &["carrack-startup"],
     &["carrack", "carrack-simulation"],
     &["carrack-tests"],
 ];
 
-/// Clients of what holds a root's key: `carrack-outside` alone names them.
+/// Clients of what holds a root's key: `carrack-integrations` alone names them.
 const KEY_HOLDERS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
 
 /// What replaces the C library's clock: the simulator alone links it.
@@ -99,7 +99,7 @@ fn violation(arrow: &Arrow) -> Option<String> {
     let is_allowed = match to {
         STILL_CLOCK => arrow.from == "carrack-simulation",
         WORKSPACE_HACK => arrow.to.ends_with(" (dev)"),
-        _ if KEY_HOLDERS.contains(&to) => arrow.from == "carrack-outside",
+        _ if KEY_HOLDERS.contains(&to) => arrow.from == "carrack-integrations",
         _ => layer_of(to).is_some_and(|to| to < from),
     };
     (is_ours && !is_allowed).then(|| format!("{} must not depend on {}", arrow.from, arrow.to))
@@ -137,8 +137,8 @@ mod tests {
             ("carrack", "carrack-simulation (dev)"),
             ("carrack-simulation", "carrack-tests"),
             ("carrack-simulation", "carrack"),
-            ("carrack-roles", "carrack-api"),
-            ("carrack-host", STILL_CLOCK),
+            ("carrack-daemon", "carrack-api"),
+            ("carrack-base", STILL_CLOCK),
             ("carrack-unheard-of", "serde"),
             (WORKSPACE_HACK, "carrack-authority"),
             ("carrack-raft", WORKSPACE_HACK),
@@ -153,14 +153,14 @@ mod tests {
         let allowed = [
             ("carrack-tests", "carrack-simulation"),
             ("carrack-tests", "carrack"),
-            ("carrack-simulation", "carrack-assembly"),
+            ("carrack-simulation", "carrack-startup"),
             ("carrack", "carrack-raft"),
-            ("carrack-outside", "carrack-aws-pca"),
+            ("carrack-integrations", "carrack-aws-pca"),
             ("carrack", "carrack-federation"),
             ("carrack-raft", "carrack-proto"),
             ("carrack-federation", "carrack-authority"),
             ("carrack-proto", "carrack-authority"),
-            ("carrack-outside", "carrack-pkcs11"),
+            ("carrack-integrations", "carrack-pkcs11"),
             ("carrack-pkcs11", "carrack-authority"),
             ("carrack-raft", "openraft"),
             ("carrack-raft", "carrack-workspace-hack (dev)"),

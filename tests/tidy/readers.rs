@@ -1,4 +1,4 @@
-//! Production code reads files only through `carrack_host::written_text`, which bounds and decodes them.
+//! Production code reads files only through `carrack_base::written_text`, which bounds and decodes them.
 
 use super::scan::tokens;
 
@@ -17,10 +17,10 @@ const READS: [&[&str]; 9] = [
 
 /// Files that may read directly, each with its number of reads and the reason.
 const ALLOWED: [(&str, usize, &str); 5] = [
-    ("node/host/src/written_text.rs", 2, "the reader itself"),
-    ("node/host/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
-    ("node/host/src/data_directory/place.rs", 2, "carrack's own lock file"),
-    ("node/host/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
+    ("node/base/src/written_text.rs", 2, "the reader itself"),
+    ("node/base/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
+    ("node/base/src/data_directory/place.rs", 2, "carrack's own lock file"),
+    ("node/base/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
     ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
 ];
 
@@ -45,7 +45,7 @@ pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
             vec![format!("{path}: expected {count} direct reads ({reason}), found lines {lines:?}")]
         }
         None => {
-            lines.iter().map(|line| format!("{path}:{line}: read files with `carrack_host::written_text`")).collect()
+            lines.iter().map(|line| format!("{path}:{line}: read files with `carrack_base::written_text`")).collect()
         }
     }
 }

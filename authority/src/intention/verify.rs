@@ -1,8 +1,10 @@
 //! What clients write becomes rows here, or is refused in Consul's words where Consul refuses it too. Regular expressions are compiled
 //! here, never when a row is applied.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{
     Action, Effect, EntryDraft, HeaderDraft, HttpDraft, Intention, JwtDraft, Party, Pattern, Permission,

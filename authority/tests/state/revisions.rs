@@ -1,6 +1,10 @@
 //! A revision names one content of a record: whoever compares with it changes what he has seen, or nothing.
 
-use carrack_authority::{Command, Entry, Outcome, Proposal, Rejection, State, acl::Policy, id::NodeId, id::Revision};
+use carrack_authority::{
+    Command, Entry, Outcome, Proposal, Rejection, State,
+    acl::Policy,
+    id::{NodeId, Revision},
+};
 
 use crate::world::*;
 

@@ -8,13 +8,13 @@ mod federation;
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_daemon::server::{context::Context, wan::WAN_MESSAGE_BYTES_MAX};
 use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
         certificates_server::CertificatesServer, cluster_server::ClusterServer, federation_server::FederationServer,
     },
 };
-use carrack_roles::server::{context::Context, wan::WAN_MESSAGE_BYTES_MAX};
 use tonic::{
     Request,
     service::{Routes, interceptor::InterceptedService},
@@ -94,8 +94,8 @@ mod tests {
     use std::{future::ready, io, sync::Mutex};
 
     use axum::{Router, http};
+    use carrack_daemon::server::grpc_client::connect;
     use carrack_raft::ports::BoxedStream;
-    use carrack_roles::server::grpc_client::connect;
     use futures::{StreamExt, stream};
     use tower::ServiceExt;
 

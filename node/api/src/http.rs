@@ -89,6 +89,6 @@ pub fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
 }
 
 /// The server that `edge` serves.
-pub(crate) fn context_of(edge: &Edge) -> Arc<carrack_roles::server::context::Context> {
+pub(crate) fn context_of(edge: &Edge) -> Arc<carrack_daemon::server::context::Context> {
     edge.context.clone()
 }

@@ -10,13 +10,13 @@ use carrack_authority::{
     issuance::{Keeper, Review},
     spiffe::{Identity, Name},
 };
-use carrack_host::log;
-use carrack_outside::platform::kubernetes::{
-    TOKEN_BYTES_MAX, Trouble, account::Account, mesh::Mesh, settings::Settings,
-};
-use carrack_roles::server::{
+use carrack_base::log;
+use carrack_daemon::server::{
     context::Context,
     desk::{DnsNames, Granted, IssueError, IssueRequest, Issued},
+};
+use carrack_integrations::platform::kubernetes::{
+    TOKEN_BYTES_MAX, Trouble, account::Account, mesh::Mesh, settings::Settings,
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;

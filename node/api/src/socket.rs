@@ -13,7 +13,7 @@ mod workload;
 
 use std::{io, path::Path, sync::Arc};
 
-use carrack_host::{
+use carrack_base::{
     local_sockets::{Caller, LocalSockets},
     log,
     open_files::Share,

@@ -16,14 +16,15 @@ use carrack_authority::{
     trust::JwtKey,
     x509::ServerId,
 };
+use carrack_base::{
+    log,
+    tls::wan_port::{PeerDatacenter, name_datacenter},
+};
+use carrack_daemon::server::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
 use carrack_federation::{
     IssuerSigner, Log,
     ports::IssuerAsked,
     primary::{self, PrimaryError},
-};
-use carrack_host::{
-    log,
-    tls::wan_port::{PeerDatacenter, name_datacenter},
 };
 use carrack_proto::{
     convert::{
@@ -38,7 +39,6 @@ use carrack_proto::{
         SignIssuerRequest, SignIssuerResponse, StandRequest, StandResponse, wan_server,
     },
 };
-use carrack_roles::server::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
@@ -86,7 +86,7 @@ impl WanService {
 
     /// Commits what a datacenter says of itself.
     async fn record(&self, command: Command) -> Result<(), Status> {
-        let outcome = self.parts.log.propose(command, carrack_roles::server::task::PROPOSE_WITHIN).await;
+        let outcome = self.parts.log.propose(command, carrack_daemon::server::task::PROPOSE_WITHIN).await;
         let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
         outcome.accepted().map(drop).map_err(|rejection| Status::failed_precondition(rejection.to_string()))
     }

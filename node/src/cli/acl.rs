@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use carrack_api::http::parameters::BOOTSTRAP_SECRET;
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-use carrack_roles::server::error_reason::ErrorReason;
+use carrack_daemon::server::error_reason::ErrorReason;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

@@ -5,16 +5,16 @@ use std::{
     time::Duration,
 };
 
-use carrack_assembly::{Agent, AgentOptions, AgentPorts};
 use carrack_authority::time::readable;
-use carrack_host::{
+use carrack_base::{
     config::{Loaded, agent::AgentConfig, configured_first},
     telemetry::hardening::harden_process,
 };
-use carrack_roles::{
+use carrack_daemon::{
     agent::directory::AGENT_FILE,
     server::{agent_token::AgentTokenText, token_text::BadToken},
 };
+use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};

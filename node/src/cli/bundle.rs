@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use carrack_authority::x509::pem;
-use carrack_host::jwt::document;
+use carrack_base::jwt::document;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};

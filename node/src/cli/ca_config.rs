@@ -1,7 +1,7 @@
 //! `carrack ca config`: the CA's configuration, read, changed and written back as a whole.
 
 use carrack_authority::x509::pem::CERTIFICATE;
-use carrack_roles::server::error_reason::ErrorReason;
+use carrack_daemon::server::error_reason::ErrorReason;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use carrack_outside::provider::builtin::BUILTIN;
+use carrack_integrations::provider::builtin::BUILTIN;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

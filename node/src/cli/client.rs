@@ -7,7 +7,7 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
 };
-use carrack_roles::server::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_daemon::server::error_reason::{ERROR_REASON, ErrorReason};
 use reqwest::{
     Method, Response, StatusCode,
     header::{HeaderMap, HeaderValue},

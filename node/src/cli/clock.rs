@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_host::config::duration;
+use carrack_base::config::duration;
 use clap::Subcommand;
 use serde::Deserialize;
 

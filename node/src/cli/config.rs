@@ -1,6 +1,6 @@
 //! `carrack config validate|show`: what a server or agent would run with, without running it.
 
-use carrack_host::config::{
+use carrack_base::config::{
     Loaded, Purpose,
     agent::load_agent,
     key::{AGENT, SERVER},

@@ -9,12 +9,12 @@ mod sample;
 
 use std::{io::Write, path::PathBuf, time::Duration};
 
-use carrack_assembly::{AgentStartError, StartError};
 use carrack_authority::spiffe::Name;
-use carrack_host::config::ConfigError;
-use carrack_roles::server::{
+use carrack_base::config::ConfigError;
+use carrack_daemon::server::{
     agent_token::CreateAgentTokenError, federation_token::CreateFederationTokenError, join_token::CreateJoinTokenError,
 };
+use carrack_startup::{AgentStartError, StartError};
 use tokio::time::Instant;
 
 use self::{formation::Datacenter, place::Dev};
@@ -131,7 +131,7 @@ pub enum DevError {
     Config(#[from] ConfigError),
     /// The recovery key could not be made.
     #[error("no recovery key was made")]
-    Recovery(#[source] carrack_host::keys::sealing::SealError),
+    Recovery(#[source] carrack_base::keys::sealing::SealError),
 }
 
 /// Runs until it is interrupted.

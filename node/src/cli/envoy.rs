@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
 use carrack_authority::spiffe::Name;
-use carrack_roles::proxy::{Upstream, UpstreamTarget};
+use carrack_daemon::proxy::{Upstream, UpstreamTarget};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 

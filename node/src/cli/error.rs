@@ -2,15 +2,15 @@
 
 use std::{error::Error, io, path::PathBuf};
 
-use carrack_assembly::{AgentStartError, StartError};
-use carrack_host::{
+use carrack_base::{
     config::ConfigError,
     data_directory::DataDirectoryError,
     keys::secret::KeyError,
     terminal_text::{multi_line, single_line, with_indentation},
 };
+use carrack_daemon::{proxy::ProxyError, server::error_reason::ErrorReason};
 use carrack_raft::error_chain::{chain_of, find_cause, message_of};
-use carrack_roles::{proxy::ProxyError, server::error_reason::ErrorReason};
+use carrack_startup::{AgentStartError, StartError};
 
 use super::dev::DevError;
 

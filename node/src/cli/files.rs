@@ -14,7 +14,7 @@ use carrack_authority::{
         pem::{CERTIFICATE, encode, encode_certificates},
     },
 };
-use carrack_host::{
+use carrack_base::{
     keys::public::{NotPublic, expect_public},
     written_text,
 };

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use carrack_roles::server::error_reason::ErrorReason;
+use carrack_daemon::server::error_reason::ErrorReason;
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::dns_name::DnsNameError,
 };
-use carrack_host::machine::MachineClock;
+use carrack_base::machine::MachineClock;
 use carrack_raft::ports::WallClock;
 use clap::{Args, Subcommand};
 use serde_json::Value;

@@ -11,7 +11,7 @@ use carrack_authority::{
     spiffe::{Name, SpiffeId, TrustDomain},
     x509::pem::CERTIFICATE_REQUEST,
 };
-use carrack_host::{
+use carrack_base::{
     keys::{
         aws_lc::AwsLcKeyMaker,
         secret::{KeyMaker, SecretKey},

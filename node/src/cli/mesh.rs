@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
-use carrack_host::config::agent::path_of_socket;
-use carrack_roles::proxy::{Upstream, UpstreamTarget, has_port};
+use carrack_base::config::agent::path_of_socket;
+use carrack_daemon::proxy::{Upstream, UpstreamTarget, has_port};
 use clap::Args;
 
 use super::{

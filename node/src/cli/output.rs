@@ -4,8 +4,8 @@
 use std::io::{self, Write};
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-pub use carrack_host::terminal_text::single_line as visible;
-use carrack_host::terminal_text::{escape_json, multi_line, with_continuation_marks};
+pub use carrack_base::terminal_text::single_line as visible;
+use carrack_base::terminal_text::{escape_json, multi_line, with_continuation_marks};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use carrack_authority::spiffe::{SpiffeId, SpiffePath};
-use carrack_host::tls::{
+use carrack_base::tls::{
     HANDSHAKE_TIMEOUT,
     workload::{Verified, shake_hands},
 };

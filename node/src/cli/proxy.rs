@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io::Write, net::SocketAddr};
 
 use carrack_authority::spiffe::Name;
-use carrack_roles::proxy::{ProxyOptions, UpstreamTarget};
+use carrack_daemon::proxy::{ProxyOptions, UpstreamTarget};
 use clap::Args;
 
 use super::{

@@ -9,7 +9,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
-use carrack_host::{
+use carrack_base::{
     config::{LogFormat, LogSettings},
     jitter::spread,
     keys::secret::SecretKey,
@@ -20,8 +20,8 @@ use carrack_host::{
     machine::{MachineClock, MachineEntropy},
     telemetry::hardening::harden_process,
 };
+use carrack_daemon::agent::leaf_cache::renewal_of;
 use carrack_raft::{error_chain::find_cause, ports::WallClock};
-use carrack_roles::agent::leaf_cache::renewal_of;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 

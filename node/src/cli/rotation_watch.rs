@@ -3,7 +3,7 @@
 
 use std::{io::IsTerminal, sync::Arc, time::Duration};
 
-use carrack_host::machine::MachineClock;
+use carrack_base::machine::MachineClock;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;

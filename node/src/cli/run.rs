@@ -7,17 +7,17 @@ use std::{
     time::Duration,
 };
 
-use carrack_assembly::{Agent, AgentPorts, Server, Start, StartError};
 use carrack_authority::spiffe::Name;
-use carrack_host::{
+use carrack_base::{
     config::{LogFormat, LogSettings, Source, log_level},
     open_files::OpenFiles,
     telemetry::{hardening::harden_process, logs},
 };
-use carrack_roles::{
+use carrack_daemon::{
     proxy::{self, ProxyOptions, ProxyPorts},
     server::ServerPorts,
 };
+use carrack_startup::{Agent, AgentPorts, Server, Start, StartError};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::timeout;
 

@@ -6,16 +6,16 @@ use std::{
     path::PathBuf,
 };
 
-use carrack_assembly::Start;
-use carrack_host::{
+use carrack_base::{
     config::{ConfigError, Loaded, Purpose},
     data_directory::holds_server,
 };
-use carrack_roles::server::{
+use carrack_daemon::server::{
     federation_token::FederationTokenText,
     join_token::JoinTokenText,
     token_text::{BadToken, TOKEN_TEXT_BYTES_MAX},
 };
+use carrack_startup::Start;
 use clap::Args;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use carrack_host::config::{
+use carrack_base::config::{
     ConfigError, Layers, Loaded, Purpose,
     agent::{AgentConfig, load_agent},
     key::{AGENT, Key, SEPARATOR, SERVER, Schema},

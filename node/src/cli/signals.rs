@@ -1,6 +1,6 @@
 //! The signals of a service manager: SIGTERM and SIGINT end a process, SIGHUP has it read its configuration again.
 
-use carrack_host::{
+use carrack_base::{
     config::{ConfigError, Loaded, LogSettings},
     telemetry::logs,
 };

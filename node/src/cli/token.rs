@@ -1,6 +1,6 @@
 //! `carrack token`: one-time tokens with which one named server or the agent of one host joins the datacenter, and those that nobody has used.
 
-use carrack_host::config::duration;
+use carrack_base::config::duration;
 use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::json;

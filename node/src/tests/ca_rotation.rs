@@ -12,7 +12,7 @@ use carrack_authority::{
     rotation::{ACK_TIMEOUT, RotationCause, RotationControl, RotationRequest, WantedRoot},
     time::Timestamp,
 };
-use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -209,7 +209,7 @@ fn company() -> (String, String) {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.key_identifier_method = KeyIdMethod::PreSpecified(common_name.bytes().cycle().take(20).collect());
-        let now = carrack_raft::ports::WallClock::now(&carrack_host::machine::MachineClock);
+        let now = carrack_raft::ports::WallClock::now(&carrack_base::machine::MachineClock);
         params.not_before = now.minus(Duration::from_secs(86_400)).to_date_time().unwrap();
         params.not_after = now.plus(Duration::from_secs(3000 * 86_400)).to_date_time().unwrap();
         params.use_authority_key_identifier_extension = true;

@@ -9,10 +9,10 @@ use axum::{
     http::{HeaderMap, Request, StatusCode},
 };
 use carrack_api::http::{Edge, Listener, router};
-use carrack_assembly::{Server, Start};
 use carrack_authority::{id::FeatureLevel, plan::upgrade::upgrade};
-use carrack_host::config::{self, Layers, Purpose};
-use carrack_roles::server::{ServerPorts, error_reason::ErrorReason};
+use carrack_base::config::{self, Layers, Purpose};
+use carrack_daemon::server::{ServerPorts, error_reason::ErrorReason};
+use carrack_startup::{Server, Start};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};

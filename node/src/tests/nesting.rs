@@ -7,7 +7,7 @@ use carrack_authority::{
     key::{Der, KeyKind},
     x509::{der, pem},
 };
-use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use serde_json::{Value, json};
 
 use super::{

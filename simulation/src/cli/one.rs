@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context;
-use carrack_host::{
+use carrack_base::{
     config::{LogFormat, LogSettings},
     telemetry::logs,
 };

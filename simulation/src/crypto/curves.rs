@@ -8,7 +8,7 @@ use aws_lc_rs::{
     encoding::{AsBigEndian as _, AsDer as _, EcPrivateKeyBin, Pkcs8V1Der},
 };
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
-use carrack_host::keys::secret::{KeyError, SecretKey};
+use carrack_base::keys::secret::{KeyError, SecretKey};
 use p256::elliptic_curve::{
     Curve as _, PrimeField as _,
     bigint::ArrayEncoding as _,
@@ -114,7 +114,7 @@ impl fmt::Debug for CurveSigner {
 
 #[cfg(test)]
 mod tests {
-    use carrack_host::keys::signer::SoftwareSigner;
+    use carrack_base::keys::signer::SoftwareSigner;
 
     use super::*;
 

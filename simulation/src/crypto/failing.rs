@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
-use carrack_host::keys::secret::{KeyError, KeyMaker, SecretKey};
+use carrack_base::keys::secret::{KeyError, KeyMaker, SecretKey};
 
 /// Whether the keys of a server fail. Clones share it.
 #[derive(Clone, Debug, Default)]

@@ -12,7 +12,7 @@ use aws_lc_rs::{
     signature::Ed25519KeyPair,
 };
 use carrack_authority::key::{KeyKind, Signer};
-use carrack_host::keys::{
+use carrack_base::keys::{
     aws_lc::AwsLcKeyMaker,
     secret::{KeyError, KeyMaker, SecretKey},
     signer::SoftwareSigner,

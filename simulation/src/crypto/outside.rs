@@ -17,8 +17,8 @@ use carrack_authority::{
         facts::CertificateFacts,
     },
 };
-use carrack_host::keys::secret::{KeyMaker, SecretKey};
-use carrack_outside::provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest};
+use carrack_base::keys::secret::{KeyMaker, SecretKey};
+use carrack_integrations::provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest};
 use futures::future::{BoxFuture, FutureExt};
 use rand::RngExt;
 use tokio::time::sleep;

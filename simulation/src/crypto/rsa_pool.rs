@@ -2,7 +2,7 @@
 //! come from files beside this one. They are published, hence secret to nobody.
 
 use carrack_authority::key::KeyKind;
-use carrack_host::keys::{
+use carrack_base::keys::{
     aws_lc::AwsLcKeyMaker,
     secret::{KeyError, KeyMaker as _, SecretKey},
 };

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use carrack_host::keys::sealing::{
+use carrack_base::keys::sealing::{
     AgeSealer, Recipient, SEALED_BYTES_MAX, SealError, Sealer, SealingIdentity, check_sealable,
 };
 use zeroize::Zeroizing;

@@ -123,7 +123,7 @@ impl SignatureVerificationAlgorithm for Remembering {
 
 #[cfg(test)]
 mod tests {
-    use carrack_host::keys::secret::KeyMaker as _;
+    use carrack_base::keys::secret::KeyMaker as _;
 
     use super::*;
     use crate::{

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, fmt, sync::Arc};
 
-use carrack_host::keys::store::KeySlot;
+use carrack_base::keys::store::KeySlot;
 use carrack_raft::engine::Slot;
 
 use super::DiskFault;

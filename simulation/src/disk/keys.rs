@@ -6,7 +6,7 @@ use std::{
     sync::MutexGuard,
 };
 
-use carrack_host::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStore, KeyStoreError};
+use carrack_base::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStore, KeyStoreError};
 use rand::RngExt;
 use zeroize::Zeroizing;
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_host::keys::store::KeySlot;
+use carrack_base::keys::store::KeySlot;
 use rand::RngExt;
 use zeroize::Zeroizing;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use carrack_host::keys::store::KeySlot;
+use carrack_base::keys::store::KeySlot;
 use carrack_proto::stored::{
     self, Kind,
     v1::{LogId, Starts},

@@ -198,7 +198,7 @@ mod tests {
     use std::{ops::Range, sync::Arc};
 
     use carrack_authority::{key::KeyKind, root::RootPhase, state::StateRecord};
-    use carrack_host::keys::secret::KeyMaker;
+    use carrack_base::keys::secret::KeyMaker;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, SanType};
 
     use super::*;

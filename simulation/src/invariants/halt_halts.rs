@@ -13,7 +13,7 @@ use carrack_authority::{
     issuance::Issuance,
     time::Timestamp,
 };
-use carrack_roles::server::desk::ISSUE_WITHIN;
+use carrack_daemon::server::desk::ISSUE_WITHIN;
 
 use super::{
     Invariant, Scene,

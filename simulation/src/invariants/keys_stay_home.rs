@@ -77,7 +77,7 @@ impl Invariant for KeysStayHome {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use carrack_host::telemetry::labels::Port;
+    use carrack_base::telemetry::labels::Port;
 
     use super::*;
     use crate::{

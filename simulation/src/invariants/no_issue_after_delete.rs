@@ -16,7 +16,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffePath},
     time::Timestamp,
 };
-use carrack_roles::server::desk::ISSUE_WITHIN;
+use carrack_daemon::server::desk::ISSUE_WITHIN;
 
 use super::{Invariant, Scene, seen::Applied};
 use crate::{

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use carrack_authority::{Command, id::Serial, time::Timestamp};
-use carrack_roles::agent::leaf_cache::Listed;
+use carrack_daemon::agent::leaf_cache::Listed;
 
 use super::{Invariant, Scene, seen::Applied};
 use crate::world::agent::AgentHost;

@@ -15,7 +15,7 @@ use carrack_authority::{
     key::Der,
     outcome::Outcome,
 };
-use carrack_host::telemetry::labels::Port;
+use carrack_base::telemetry::labels::Port;
 use carrack_proto::stored::{self, Kind, Schema};
 use carrack_raft::ports::ApplyObserver;
 use sha2::{Digest, Sha256};

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use carrack_authority::{ca_config::CaConfig, key::KeyKind};
-use carrack_host::config::RaftSettings;
+use carrack_base::config::RaftSettings;
 
 use super::{Federation, Mesh, ROOT_TTL, Scenario};
 use crate::{faults::plan_of_year, random::Seed};

@@ -12,7 +12,7 @@ use carrack_authority::{
     key::{KeyKind, Signer},
     x509::{RequestedName, build_csr, pem},
 };
-use carrack_host::keys::secret::KeyMaker;
+use carrack_base::keys::secret::KeyMaker;
 use rand::{Rng, RngExt};
 use serde_json::json;
 use tokio::time::sleep;

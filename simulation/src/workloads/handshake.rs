@@ -9,7 +9,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::chain::{ChainError, Usage, verify_chain},
 };
-use carrack_host::tls::clock::TlsClock;
+use carrack_base::tls::clock::TlsClock;
 use rustls::{
     ClientConfig, ClientConnection, Connection, DigitallySignedStruct, DistinguishedName, Error, OtherError,
     ServerConfig, ServerConnection, SignatureAlgorithm, SignatureScheme,

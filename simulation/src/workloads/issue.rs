@@ -10,7 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, RequestedName, build_csr, pem},
 };
-use carrack_host::keys::secret::KeyMaker;
+use carrack_base::keys::secret::KeyMaker;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::key::{KeyKind, Signer};
-use carrack_host::keys::secret::KeyMaker;
+use carrack_base::keys::secret::KeyMaker;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 

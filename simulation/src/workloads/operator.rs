@@ -8,12 +8,12 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_api::http::span;
 use carrack_authority::{issuer::IssuerPhase, root::Ca, x509::pem};
-use carrack_outside::provider::builtin::BUILTIN;
-use carrack_roles::server::{
+use carrack_daemon::server::{
     agent_token::AgentTokenText,
     federation_token::FederationTokenText,
     join_token::{JOIN_TOKEN_TTL_DEFAULT, JoinTokenText},
 };
+use carrack_integrations::provider::builtin::BUILTIN;
 use futures::future::join_all;
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ impl Operator {
     async fn form(&mut self) -> turmoil::Result {
         let first = self.begin(PRIMARY).await?;
         // He is on another machine, and has read the file on the first server.
-        let secret = first.disk.files("root").read(carrack_host::data_directory::BOOTSTRAP_SECRET)?;
+        let secret = first.disk.files("root").read(carrack_base::data_directory::BOOTSTRAP_SECRET)?;
         self.clients[PRIMARY].set_bootstrap_secret(secret);
         let answer = self.clients[PRIMARY].call(&first.host, put("/v1/acl/bootstrap", None)).await?;
         self.clients[PRIMARY].set_bootstrap_secret(None);

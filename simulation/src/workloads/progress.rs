@@ -8,8 +8,8 @@ use carrack_authority::{
     plan::compromise::{Response, Waits, respond},
     time::Timestamp,
 };
+use carrack_daemon::server::context::Context;
 use carrack_raft::Role;
-use carrack_roles::server::context::Context;
 
 use super::{agent::has_come_back, book::Book, convergence::not_converged, tokens::pods::is_orphan};
 use crate::world::{

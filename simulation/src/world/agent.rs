@@ -5,14 +5,14 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_assembly::{Agent, AgentOptions, AgentPorts};
 use carrack_authority::spiffe::Name;
-use carrack_host::{config::agent::SocketSettings, data_directory::Place, open_files::OpenFiles};
-use carrack_raft::error_chain::chain_of;
-use carrack_roles::{
+use carrack_base::{config::agent::SocketSettings, data_directory::Place, open_files::OpenFiles};
+use carrack_daemon::{
     agent::{followed::Followed, leaf_cache::LeafCache},
     server::agent_token::AgentTokenText,
 };
+use carrack_raft::error_chain::chain_of;
+use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use tokio::time::Instant;
 
 use super::{

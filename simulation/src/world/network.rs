@@ -5,7 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
-use carrack_host::network::{
+use carrack_base::network::{
     Listen, Network,
     relay::{BoxedRelayStream, RelayListener, RelayNetwork},
 };

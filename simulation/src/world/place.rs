@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use carrack_host::{
+use carrack_base::{
     data_directory::Place,
     keys::store::{KeyStore, KeyStoreError},
 };

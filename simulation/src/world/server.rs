@@ -5,17 +5,19 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_assembly::{Server as Node, Start};
 use carrack_authority::{
     id::{FeatureLevel, NodeId},
     time::Timestamp,
 };
-use carrack_host::{
+use carrack_base::{
     config::Config,
     data_directory::{Contents, DataDirectory, Place},
     keys::pool::Inline,
     open_files::OpenFiles,
     tls::tap::Taps,
+};
+use carrack_daemon::server::{
+    ServerPorts, context::Context, federation_token::FederationTokenText, join_token::JoinTokenText,
 };
 use carrack_proto::stored::{
     self, Kind as StoredKind,
@@ -26,9 +28,7 @@ use carrack_raft::{
     error_chain::chain_of,
     ports::{Fatal, Workers},
 };
-use carrack_roles::server::{
-    ServerPorts, context::Context, federation_token::FederationTokenText, join_token::JoinTokenText,
-};
+use carrack_startup::{Server as Node, Start};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_host::local_sockets::{Caller, ListenLocally, LocalSockets};
+use carrack_base::local_sockets::{Caller, ListenLocally, LocalSockets};
 use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::{io::duplex, sync::mpsc};

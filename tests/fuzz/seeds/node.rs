@@ -11,12 +11,12 @@ use carrack_authority::{
     state::StateRecord,
     x509::pem,
 };
-use carrack_fuzz::{LOGIN_CLAIMS, NOW, TestSigner, trust_domain};
-use carrack_host::jwt::{document, jwk, svid};
-use carrack_proto::stored::{self, Kind, Schema};
-use carrack_roles::server::{
+use carrack_base::jwt::{document, jwk, svid};
+use carrack_daemon::server::{
     agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
 };
+use carrack_fuzz::{LOGIN_CLAIMS, NOW, TestSigner, trust_domain};
+use carrack_proto::stored::{self, Kind, Schema};
 use serde_json::json;
 
 use crate::{DAY, Result, write};

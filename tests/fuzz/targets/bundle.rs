@@ -3,8 +3,8 @@
 #![no_main]
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_base::jwt::{document, svid};
 use carrack_fuzz::{NOW, accepted};
-use carrack_host::jwt::{document, svid};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {

@@ -3,10 +3,10 @@
 #![no_main]
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_fuzz::accepted;
-use carrack_roles::server::{
+use carrack_daemon::server::{
     agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
 };
+use carrack_fuzz::accepted;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

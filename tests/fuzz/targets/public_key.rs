@@ -6,11 +6,11 @@ use carrack_authority::{
     key::{Der, PublicKey},
     x509::{pem, public_key::KeyNumbers},
 };
-use carrack_fuzz::accepted;
-use carrack_host::{
+use carrack_base::{
     jwt::jwk,
     keys::{aws_lc::AwsLcKeyMaker, public, secret::KeyMaker},
 };
+use carrack_fuzz::accepted;
 use libfuzzer_sys::fuzz_target;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 

@@ -14,7 +14,7 @@ use carrack_authority::{
     key::KeyKind,
     x509::request::{RequestedName, build_csr},
 };
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
     tls::client::ServerRoots,
 };

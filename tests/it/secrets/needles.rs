@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD, engine::general_purpose::URL_SAFE_NO_PAD};
+use base64::{
+    Engine,
+    engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD},
+};
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 
 /// What stands before the private number in the PKCS#8 form of an EC key (RFC 5915: version 1, 32 octets).

@@ -1,8 +1,10 @@
 //! Which public keys are read, and which are refused before anything is computed with them.
 
 use super::*;
-use crate::key::Signer as _;
-use crate::x509::testing::{self, sequence, tlv};
+use crate::{
+    key::Signer as _,
+    x509::testing::{self, sequence, tlv},
+};
 
 const RSA: &[u8] = &[0x30, 13, 6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1, 5, 0];
 

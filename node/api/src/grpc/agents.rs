@@ -18,7 +18,13 @@ use carrack_authority::{
     traffic::{DECIDER_BYTES_MAX, FLOWS_AT_ONCE_MAX},
     x509::csr::{CsrLimits, VerifiedCsr},
 };
-use carrack_host::{http_date, log, tls::peer::PeerIdentity};
+use carrack_base::{http_date, log, tls::peer::PeerIdentity};
+use carrack_daemon::server::{
+    agents::bundle,
+    context::Context,
+    desk::{DnsNames, Granted, IssueRequest},
+    task::PROPOSE_WITHIN,
+};
 use carrack_proto::{
     agent::{
         Caller, FollowRequest, FollowResponse, JoinRequest, LoggedIn, Nothing, OwnCertificate, RenewRequest, Traffic,
@@ -27,12 +33,6 @@ use carrack_proto::{
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
 };
 use carrack_raft::ProposeError;
-use carrack_roles::server::{
-    agents::bundle,
-    context::Context,
-    desk::{DnsNames, Granted, IssueRequest},
-    task::PROPOSE_WITHIN,
-};
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 

@@ -8,14 +8,14 @@ use carrack_authority::{
     issuance::Keeper,
     stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
-use carrack_host::tls::peer::PeerIdentity;
-use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
-use carrack_raft::{AppliedState, error_chain::chain_of};
-use carrack_roles::server::{
+use carrack_base::tls::peer::PeerIdentity;
+use carrack_daemon::server::{
     context::Context,
     desk::{DnsNames, ERROR_CODE, Granted, HALT_UNKNOWN, IssueError, IssueRequest, NO_ROOM},
     error_reason::ERROR_REASON,
 };
+use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
+use carrack_raft::{AppliedState, error_chain::chain_of};
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{
     Request, Response, Status,

@@ -12,16 +12,16 @@ use carrack_authority::{
     spiffe::Name,
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
-use carrack_host::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
-use carrack_proto::server::{
-    FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest, ReportResponse, cluster_server,
-};
-use carrack_raft::ProposeError;
-use carrack_roles::server::{
+use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
+use carrack_daemon::server::{
     context::Context,
     reports::{has_recorded_key, server_report},
     task::PROPOSE_WITHIN,
 };
+use carrack_proto::server::{
+    FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest, ReportResponse, cluster_server,
+};
+use carrack_raft::ProposeError;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -181,7 +181,7 @@ mod tests {
         key::KeyKind,
         x509::request::{RequestedName, build_csr},
     };
-    use carrack_host::keys::{
+    use carrack_base::keys::{
         aws_lc::AwsLcKeyMaker,
         sealing::{AgeSealer, Sealer},
         secret::KeyMaker,

@@ -9,13 +9,13 @@ use carrack_authority::{
     given::Given,
     spiffe::Name,
 };
-use carrack_host::log;
+use carrack_base::log;
+use carrack_daemon::server::{context::Context, task::PROPOSE_WITHIN};
 use carrack_proto::{
     convert::wan::{der_from_wire, der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, JoinFederationResponse, WelcomeRequest, WelcomeResponse, federation_server},
 };
 use carrack_raft::ProposeError;
-use carrack_roles::server::{context::Context, task::PROPOSE_WITHIN};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 

@@ -11,7 +11,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_roles::server::desk::TOKEN_IS_STALE;
+use carrack_daemon::server::desk::TOKEN_IS_STALE;
 use subtle::ConstantTimeEq;
 
 use super::{

@@ -8,7 +8,7 @@ use carrack_authority::{
     given::Given,
     id::Revision,
 };
-use carrack_host::{
+use carrack_base::{
     data_directory::{BOOTSTRAP_RESET, DataDirectoryError},
     log,
 };

@@ -12,7 +12,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
-use carrack_outside::platform::kubernetes::account::Account;
+use carrack_integrations::platform::kubernetes::account::Account;
 use uuid::Uuid;
 
 use super::{

@@ -10,7 +10,7 @@ use carrack_authority::{
     stable_text::without_denied_prefix,
     x509::pem,
 };
-use carrack_roles::{
+use carrack_daemon::{
     agent::leaf_source::KeptLeaf,
     server::{desk::IssueError, error_reason::ErrorReason},
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use carrack_authority::{given::Given, time::Timestamp};
-use carrack_host::telemetry::{
+use carrack_base::telemetry::{
     exposition::{self, Line},
     metrics::Metrics,
 };
@@ -123,7 +123,7 @@ fn in_gos_form(now: Timestamp) -> String {
 mod tests {
     use std::time::Duration;
 
-    use carrack_host::telemetry::labels::IssuanceOutcome;
+    use carrack_base::telemetry::labels::IssuanceOutcome;
 
     use super::*;
 

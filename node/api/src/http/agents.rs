@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::response::Response;
 use carrack_authority::{Command, State, WatchKey, given::Given, id::Digest, levels::readers::Reader, spiffe::Name};
-use carrack_roles::server::{
+use carrack_daemon::server::{
     agent_token::{AGENT_TOKEN_TTL_DEFAULT, CreateAgentTokenError, create_agent_token},
     connected::ConnectedAgent,
 };

@@ -14,7 +14,7 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
     x509::{CertificateFacts, pem},
 };
-use carrack_host::jwt::document;
+use carrack_base::jwt::document;
 use serde::Serialize;
 use tokio::time::Instant;
 

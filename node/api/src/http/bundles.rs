@@ -11,8 +11,8 @@ use carrack_authority::{
     time::Timestamp,
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
-use carrack_host::{jwt::document, log};
-use carrack_outside::platform::remote::check_bundle_url;
+use carrack_base::{jwt::document, log};
+use carrack_integrations::platform::remote::check_bundle_url;
 use serde::Serialize;
 use serde_json::Value;
 

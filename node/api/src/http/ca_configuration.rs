@@ -21,8 +21,8 @@ use carrack_authority::{
         supplied::{SuppliedError, is_same_root},
     },
 };
-use carrack_host::log;
-use carrack_outside::provider::{ProviderError, RootRequest, SuppliedRoot, SuppliedRootError, outside::Settings};
+use carrack_base::log;
+use carrack_integrations::provider::{ProviderError, RootRequest, SuppliedRoot, SuppliedRootError, outside::Settings};
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 use serde_json::{Map, Value};

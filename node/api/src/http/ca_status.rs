@@ -18,7 +18,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_roles::{leader::rotate::ROTATE, server::desk::halt_unknown};
+use carrack_daemon::{leader::rotate::ROTATE, server::desk::halt_unknown};
 use serde::Serialize;
 
 use super::{

@@ -9,7 +9,7 @@ use carrack_authority::{
     id::NodeId,
     time::Timestamp,
 };
-use carrack_host::log;
+use carrack_base::log;
 use carrack_raft::VotersClocks;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};

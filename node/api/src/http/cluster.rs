@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use carrack_authority::{State, id::NodeId, member::Member};
-pub(super) use carrack_roles::server::staying::name;
+pub(super) use carrack_daemon::server::staying::name;
 use serde::Serialize;
 
 use super::{

@@ -14,9 +14,9 @@ use carrack_authority::{
     spiffe::Name,
     x509::CertificateFacts,
 };
-use carrack_host::log;
+use carrack_base::log;
+use carrack_daemon::leader::compromise::leading_away;
 use carrack_raft::error_chain::chain_of;
-use carrack_roles::leader::compromise::leading_away;
 use serde::Serialize;
 
 use super::{call::Call, error::HttpError, fields::Fields};

@@ -11,7 +11,7 @@ use axum::{
     routing::any,
 };
 use carrack_authority::{Rejection, State, given::Given, spiffe::Name};
-use carrack_host::{log, tls::peer::Place};
+use carrack_base::{log, tls::peer::Place};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::{

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{WatchKey, root::Ca};
-use carrack_raft::WATCHERS_MAX;
-use carrack_roles::{
+use carrack_daemon::{
     agent::{leaf_cache::LeafCache, leaf_source::DeskSource},
     server::context::Context,
 };
+use carrack_raft::WATCHERS_MAX;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},

@@ -17,7 +17,7 @@ use carrack_authority::{
         NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
     },
 };
-use carrack_roles::server::{
+use carrack_daemon::server::{
     desk,
     error_reason::{ERROR_REASON, ErrorReason},
 };

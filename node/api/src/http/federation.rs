@@ -15,13 +15,13 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_base::config::{UNLIMITED, duration};
+use carrack_daemon::server::federation_token::{
+    CreateFederationTokenError, ExternalAddresses, FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token_via,
+};
 use carrack_federation::{
     ports::WanError,
     secondary::{SecondaryStatus, StreamError},
-};
-use carrack_host::config::{UNLIMITED, duration};
-use carrack_roles::server::federation_token::{
-    CreateFederationTokenError, ExternalAddresses, FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token_via,
 };
 use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::given::Given;
-use carrack_host::{config::rate, written_text};
+use carrack_base::{config::rate, written_text};
 use serde_json::{Map, Value};
 
 use super::{error::HttpError, span};

@@ -10,8 +10,8 @@ use axum::{
     response::Response,
 };
 use carrack_authority::{WatchKey, federation::Table, given::Given, stable_text::NO_PATH_TO_DATACENTER};
-use carrack_host::log;
-use carrack_roles::server::datacenters::{CallError, ForwardedRequest, ForwardedResponse};
+use carrack_base::log;
+use carrack_daemon::server::datacenters::{CallError, ForwardedRequest, ForwardedResponse};
 use tokio::time::Instant;
 
 use super::{

@@ -5,7 +5,7 @@ use axum::{
     body::{Body, Bytes, to_bytes},
     http::{HeaderValue, Request, StatusCode, Uri, header},
 };
-use carrack_roles::server::datacenters::{ForwardedRequest, ForwardedResponse};
+use carrack_daemon::server::datacenters::{ForwardedRequest, ForwardedResponse};
 use tower::ServiceExt;
 
 use super::{

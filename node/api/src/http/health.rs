@@ -3,12 +3,12 @@
 
 use axum::{body::Body, http::StatusCode, response::Response};
 use carrack_authority::{State, root::Ca, time::Timestamp};
-use carrack_host::telemetry::{
+use carrack_base::telemetry::{
     labels::Queue,
     metrics::{AlertReading, Metrics},
     plain::Form,
 };
-use carrack_roles::server::{
+use carrack_daemon::server::{
     alerts, clocks,
     context::Context,
     desk::{halt_unknown, lacks_issuer},

@@ -19,20 +19,20 @@ use axum::{
     routing::any,
 };
 use carrack_authority::{given::Given, spiffe::Name, stable_text::without_denied_prefix};
-use carrack_host::{
+use carrack_base::{
     config::duration,
     log,
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::peer::Place,
 };
-use carrack_proto::convert::agent::RightsTold;
-use carrack_raft::ports::Entropy;
-use carrack_roles::agent::{
+use carrack_daemon::agent::{
     directory::AgentIdentity,
     followed::{Followed, UnknownError},
     leaf_cache::LeafCache,
     link::Link,
 };
+use carrack_proto::convert::agent::RightsTold;
+use carrack_raft::ports::Entropy;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 

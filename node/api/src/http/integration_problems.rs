@@ -1,7 +1,7 @@
 //! Problems for `status` that concern other systems: service meshes, Kubernetes reviewer tokens and federated trust bundles.
 
 use carrack_authority::{State, login::KUBERNETES};
-use carrack_outside::platform::kubernetes::settings::Settings;
+use carrack_integrations::platform::kubernetes::settings::Settings;
 
 use super::call::Call;
 

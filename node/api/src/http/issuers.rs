@@ -7,7 +7,7 @@ use carrack_authority::{
     revocation::RevokedIssuer,
     root::{Root, RootPhase},
 };
-use carrack_host::log;
+use carrack_base::log;
 use serde::Serialize;
 
 use super::{call::Call, error::HttpError, fields::Fields};

@@ -27,7 +27,7 @@ use carrack_authority::{
     login::AuthMethod,
     spiffe::Name,
 };
-use carrack_outside::platform::kubernetes::{
+use carrack_integrations::platform::kubernetes::{
     TOKEN_BYTES_MAX,
     account::{Account, DESCRIPTION},
 };

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::{http::StatusCode, response::Response};
 use carrack_authority::{Command, State, WatchKey, given::Given, id::NodeId, member::Member, spiffe::Name};
-use carrack_host::log;
-use carrack_roles::server::{
+use carrack_base::log;
+use carrack_daemon::server::{
     join_token::{CreateJoinTokenError, JOIN_TOKEN_TTL_DEFAULT, create_join_token},
     staying::Staying,
 };

@@ -13,7 +13,7 @@ use carrack_authority::{
     id::Revision,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
-use carrack_host::log;
+use carrack_base::log;
 use serde::Serialize;
 use serde_json::Value;
 

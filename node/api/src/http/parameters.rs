@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
 };
 use carrack_authority::{given::Given, spiffe::Name};
-use carrack_host::telemetry::plain::Form;
+use carrack_base::telemetry::plain::Form;
 use carrack_raft::ports::Entropy;
 use serde_json::Value;
 use uuid::Uuid;

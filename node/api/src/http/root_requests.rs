@@ -11,8 +11,10 @@ use carrack_authority::{
     rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
     x509::{CertificateFacts, pem, supplied::SuppliedError},
 };
-use carrack_host::log;
-use carrack_outside::provider::{ProviderError, RootRequest, SuppliedRootError, builtin::BUILTIN, outside::Settings};
+use carrack_base::log;
+use carrack_integrations::provider::{
+    ProviderError, RootRequest, SuppliedRootError, builtin::BUILTIN, outside::Settings,
+};
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 

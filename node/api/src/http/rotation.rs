@@ -17,8 +17,8 @@ use carrack_authority::{
         supplied::{can_bridge, is_below_another},
     },
 };
-use carrack_host::log;
-use carrack_outside::provider::{ProviderError, Providers, RootRequest, signing::sha1_key_id};
+use carrack_base::log;
+use carrack_integrations::provider::{ProviderError, Providers, RootRequest, signing::sha1_key_id};
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 

@@ -6,7 +6,7 @@ use carrack_authority::{
     root::{Ca, NewRoot},
     x509::{CertificateFacts, pem},
 };
-use carrack_host::log;
+use carrack_base::log;
 use serde::Serialize;
 
 use super::{call::Call, error::HttpError};

@@ -13,7 +13,7 @@ use axum::{
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
 };
-use carrack_host::{
+use carrack_base::{
     log,
     tls::{connection::Connection, peer::PeerIdentity},
 };

@@ -11,9 +11,9 @@ use carrack_authority::{
     },
     root::Ca,
 };
-use carrack_host::log;
+use carrack_base::log;
+use carrack_daemon::leader::server_ca::operator_replacement;
 use carrack_raft::error_chain::chain_of;
-use carrack_roles::leader::server_ca::operator_replacement;
 use serde::Serialize;
 
 use super::{call::Call, error::HttpError, fields::Fields};

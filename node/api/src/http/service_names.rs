@@ -7,7 +7,7 @@ use carrack_authority::{
     Command, Rejection, State, WatchKey, id::Revision, leaf::check_name_under_roots, service_names::ServiceNames,
     spiffe::Name, x509::dns_name::DnsName,
 };
-use carrack_host::log;
+use carrack_base::log;
 use serde::Serialize;
 
 use super::{

@@ -7,8 +7,8 @@ use carrack_authority::{
     key::Der,
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_host::log;
-use carrack_roles::server::desk::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_base::log;
+use carrack_daemon::server::desk::{DnsNames, Granted, IssueRequest, Issued};
 use serde::Serialize;
 
 use super::{agent::of_issue, ca_roots::bundle_pem, call::Call, error::HttpError, fields::Fields};

@@ -12,18 +12,18 @@ use carrack_authority::{
     root::{Ca, Root},
     time::{Timestamp, readable},
 };
-use carrack_host::telemetry::{
+use carrack_base::telemetry::{
     expiry::{ExpiryAlarm, WatchedCertificate},
     labels::CertificateKind,
 };
-use carrack_raft::rejoin;
-use carrack_roles::{
+use carrack_daemon::{
     leader::{accounts, publish_server_ca, reviewers, rotate::ROTATE},
     server::{
         alerts, clocks, connected::TwinAgents, leaderless, observe::watched_certificates, overdue_agents::Overdue,
         reports::settings,
     },
 };
+use carrack_raft::rejoin;
 use serde::Serialize;
 
 use super::{

@@ -6,11 +6,11 @@ use carrack_authority::{
     id::KeyId,
     trust::{JwtKey, signs_jwts},
 };
-use carrack_host::{
+use carrack_base::{
     jwt::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, jwk},
     log,
 };
-use carrack_roles::server::desk::svid::SvidRequest;
+use carrack_daemon::server::desk::svid::SvidRequest;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use carrack_authority::{Command, WatchKey, state::UnusedToken};
-use carrack_host::log;
+use carrack_base::log;
 use serde::Serialize;
 
 use super::{call::Call, error::HttpError};

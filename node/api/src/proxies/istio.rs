@@ -8,12 +8,12 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_outside::platform::kubernetes::{account::Account, mesh::Mesh};
+use carrack_daemon::server::{context::Context, desk::IssueError};
+use carrack_integrations::platform::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,
     istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
 };
-use carrack_roles::server::{context::Context, desk::IssueError};
 use tonic::{Request, Response, Status};
 
 use super::{Refusal, Reviewer};

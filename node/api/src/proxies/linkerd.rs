@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{spiffe::Identity, x509::dns_name::DnsName};
-use carrack_outside::platform::kubernetes::{account::Account, mesh::Mesh};
+use carrack_daemon::server::{context::Context, desk::IssueError, linkerd::Linkerd};
+use carrack_integrations::platform::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{
     CertifyRequest, CertifyResponse, Timestamp,
     identity_server::{Identity as Service, IdentityServer},
 };
-use carrack_roles::server::{context::Context, desk::IssueError, linkerd::Linkerd};
 use tonic::{Request, Response, Status};
 
 use super::{Refusal, Reviewer};

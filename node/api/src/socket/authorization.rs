@@ -10,11 +10,11 @@ use carrack_authority::{
     },
     spiffe::{Name, TrustDomain},
 };
+use carrack_daemon::proxy::{AGAIN, SERVICE};
 use carrack_proto::envoy_auth::{
     AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, HeaderValue, HeaderValueOption, HttpRequest,
     HttpStatus, Metadata, OkHttpResponse, Status as Verdict, Struct, Value, authorization_server, value::Kind,
 };
-use carrack_roles::proxy::{AGAIN, SERVICE};
 use tonic::{Code, Request, Response, Status};
 
 use super::{caller_of, identities::Identities};

@@ -9,15 +9,13 @@ use std::{
 };
 
 use axum::http::{HeaderValue, Method, StatusCode, header};
-use carrack_host::{
+use carrack_base::{
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
     log,
     written_text::read_text_blocking,
 };
-use carrack_outside::platform::kubernetes::TOKEN_BYTES_MAX;
-use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::RightsTold};
-use carrack_roles::{
+use carrack_daemon::{
     agent::{
         followed::{Followed, UnknownError},
         link::Link,
@@ -27,6 +25,8 @@ use carrack_roles::{
         grpc_client::{reason, within},
     },
 };
+use carrack_integrations::platform::kubernetes::TOKEN_BYTES_MAX;
+use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::RightsTold};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};

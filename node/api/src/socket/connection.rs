@@ -11,14 +11,14 @@ use std::{
 };
 
 use async_stream::stream;
-use carrack_host::{
+use carrack_base::{
     local_sockets::{Caller, ListenLocally, LocalSockets},
     log,
     open_files::Share,
     telemetry::metrics::Metrics,
 };
+use carrack_daemon::agent::log_limiter::LogLimiter;
 use carrack_raft::ports::BoxedStream;
-use carrack_roles::agent::log_limiter::LogLimiter;
 use futures::Stream;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},

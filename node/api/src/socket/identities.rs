@@ -7,12 +7,12 @@ use carrack_authority::{
     key::{Der, PublicKey},
     spiffe::{Name, TrustDomain},
 };
-use carrack_host::{jwt::document, local_sockets::Caller};
-use carrack_proto::convert::agent::RightsTold;
-use carrack_roles::{
+use carrack_base::{jwt::document, local_sockets::Caller};
+use carrack_daemon::{
     agent::{followed::HeldBundle, leaf_source::KeptLeaf},
     server::desk::IssueError,
 };
+use carrack_proto::convert::agent::RightsTold;
 use futures::future::select_all;
 use tokio::{
     sync::watch,

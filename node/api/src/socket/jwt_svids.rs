@@ -5,15 +5,15 @@ use std::{collections::BTreeMap, time::Duration};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use bytes::Bytes;
 use carrack_authority::spiffe::{Name, SpiffeId};
-use carrack_host::{
+use carrack_base::{
     jwt::{document, jwk, svid},
     local_sockets::Caller,
 };
+use carrack_daemon::server::datacenters::ForwardedRequest;
 use carrack_proto::workload::{
     JwtBundlesResponse, Jwtsvid, JwtsvidRequest, ListValue, Struct, ValidateJwtsvidRequest, ValidateJwtsvidResponse,
     Value as ProtoValue, value::Kind,
 };
-use carrack_roles::server::datacenters::ForwardedRequest;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_stream::try_stream;
 use carrack_authority::given::Given;
-use carrack_host::{local_sockets::Caller, log};
+use carrack_base::{local_sockets::Caller, log};
 use carrack_proto::{
     convert::envoy::packed,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse, Node, Secret, secret_discovery_service_server, value::Kind},

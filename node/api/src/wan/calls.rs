@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use axum::Router;
-use carrack_host::{log, tls::wan_port::name_datacenter};
-use carrack_proto::wan::{CallRequest, CallResponse, calls_server};
-use carrack_roles::server::{
+use carrack_base::{log, tls::wan_port::name_datacenter};
+use carrack_daemon::server::{
     datacenters::{request_from_wire, response_to_wire},
     wan::WAN_MESSAGE_BYTES_MAX,
 };
+use carrack_proto::wan::{CallRequest, CallResponse, calls_server};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use carrack_host::tls::wan_port::name_datacenter;
+use carrack_base::tls::wan_port::name_datacenter;
+use carrack_daemon::server::{context::Context, reports::datacenter_report};
 use carrack_proto::server::{DatacenterReport, reports_server};
-use carrack_roles::server::{context::Context, reports::datacenter_report};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{Named, REQUEST_BYTES_MAX, WanParts, peer, shares::Shares};

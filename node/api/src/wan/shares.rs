@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_authority::{federation::DATACENTERS_MAX, spiffe::Name};
-use carrack_roles::server::admission::Admission;
+use carrack_daemon::server::admission::Admission;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::Instant,

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use carrack_host::keys::public::blocks;
+use carrack_base::keys::public::blocks;
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};

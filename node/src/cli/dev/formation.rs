@@ -3,19 +3,19 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_api::http::callers::UNIX;
-use carrack_assembly::{Agent, AgentOptions, AgentPorts, Server, Start};
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
-use carrack_host::{
+use carrack_base::{
     config::{self, Config, Layers, Purpose, agent::SocketSettings},
     open_files::OpenFiles,
 };
-use carrack_roles::{
+use carrack_daemon::{
     agent::directory::AGENT_FILE,
     server::{
         ServerPorts, agent_token::create_agent_token, federation_token::create_federation_token,
         join_token::create_join_token,
     },
 };
+use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, Start};
 use tokio::time::{Instant, sleep};
 
 use super::{DATACENTER_STEP, DevError, FORM_WITHIN, PORT_STEP, Progress, SERVERS, place::Dev};
@@ -177,7 +177,7 @@ fn is_complete(server: &Server, count: usize) -> bool {
 fn incomplete(servers: &[Server], count: usize) -> String {
     let mut texts = Vec::new();
     for server in servers.iter().filter(|server| !is_complete(server, count)) {
-        let context: &Arc<carrack_roles::server::context::Context> = server.context();
+        let context: &Arc<carrack_daemon::server::context::Context> = server.context();
         let status = context.replica.status();
         let troubles: Vec<String> =
             context.troubles.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();

@@ -3,7 +3,7 @@
 use std::{io::Write, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
-use carrack_host::machine::MachineClock;
+use carrack_base::machine::MachineClock;
 use tokio::time::{Instant, sleep};
 
 use super::{

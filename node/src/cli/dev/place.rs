@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_host::{config::agent::SOCKET_PATH_BYTES_MAX, keys::sealing::Sealer, written_text::read_text_blocking};
+use carrack_base::{config::agent::SOCKET_PATH_BYTES_MAX, keys::sealing::Sealer, written_text::read_text_blocking};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -30,7 +30,7 @@ pub(super) struct Dev {
 impl Dev {
     /// The public half of the recovery key, which is made at the first start.
     pub(super) fn recovery(&self) -> Result<String, DevError> {
-        let sealer = carrack_host::keys::sealing::AgeSealer;
+        let sealer = carrack_base::keys::sealing::AgeSealer;
         let path = self.directory.join(RECOVERY);
         if let Some(text) = self.read(RECOVERY)? {
             let key = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();

@@ -1,13 +1,13 @@
 //! What the datacenters are shown with: a service of the one connects to a service of the other, with leaves from the agents of their
 //! hosts, and the agents decide who may.
 
-use carrack_assembly::Server;
 use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     tls::workload::{Verified, Workload, shake_hands},
     written_text::read_text_blocking,
 };
+use carrack_startup::Server;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

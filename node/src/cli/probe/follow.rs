@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_authority::spiffe::TrustDomain;
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     tls::workload::Workload,
 };

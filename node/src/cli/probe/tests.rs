@@ -10,7 +10,7 @@ use axum::{
     routing::get,
 };
 use carrack_api::http::answer::CONTENT_HASH;
-use carrack_host::machine::MachineClock;
+use carrack_base::machine::MachineClock;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,

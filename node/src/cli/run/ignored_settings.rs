@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::state::Cluster;
-use carrack_host::config::{Loaded, Recovery};
-use carrack_roles::server::context::Context;
+use carrack_base::config::{Loaded, Recovery};
+use carrack_daemon::server::context::Context;
 
 /// Interval at which a starting server checks whether its state has the datacenter's record.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -140,7 +140,7 @@ fn handles_of_a_dead_process_answer_errors_and_change_nothing() {
         assert!(opener().is_err());
         assert!(files.replace("a", b"x").is_err() && files.list().is_err() && files.remove("a").is_err());
         assert!(std::io::Write::write(&mut unfinished, b"x").is_err() && unfinished.commit().is_err());
-        assert!(keys.write(carrack_host::keys::store::KeySlot::Server, b"x").is_err() && keys.list().is_err());
+        assert!(keys.write(carrack_base::keys::store::KeySlot::Server, b"x").is_err() && keys.list().is_err());
         assert!(disk.view() == before);
         let next = opened(&disk);
         drop(engine);

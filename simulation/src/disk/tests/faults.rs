@@ -140,7 +140,7 @@ fn a_full_disk_takes_nothing_more_until_there_is_room() {
     let mut engine = opened(&disk);
     assert_eq!(engine.recover(None).unwrap(), entries(1..=3));
     assert_eq!(
-        disk.keys().write(carrack_host::keys::store::KeySlot::Server, &[1; 500]).unwrap_err().to_string(),
+        disk.keys().write(carrack_base::keys::store::KeySlot::Server, &[1; 500]).unwrap_err().to_string(),
         "cannot write a/keys/server.key"
     );
     files.remove("a").unwrap();
@@ -233,7 +233,7 @@ fn the_journal_tells_what_happened_once_and_no_contents() {
     engine.purge(1, b"1").unwrap();
     engine.truncate_after(None).unwrap();
     disk.files("root").replace("server-ca.pem", b"secret").unwrap();
-    disk.keys().write(carrack_host::keys::store::KeySlot::Sealing, b"secret").unwrap();
+    disk.keys().write(carrack_base::keys::store::KeySlot::Sealing, b"secret").unwrap();
     disk.once(DiskFault::FlipBit);
     let events = disk.journal();
     assert_eq!(events[1], DiskEvent::Appended { index: 1, bytes: entry(1, 4).1.into() });

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 
 use carrack_authority::id::KeyId;
-use carrack_host::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStoreError};
+use carrack_base::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStoreError};
 
 use super::*;
 

@@ -9,7 +9,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
-use carrack_host::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
 use futures::future::join_all;
 use rand::{RngExt, seq::IndexedRandom};
 

@@ -6,7 +6,7 @@ use carrack_authority::{
     key::Der,
     x509::{der, pem},
 };
-use carrack_host::local_sockets::LocalSockets;
+use carrack_base::local_sockets::LocalSockets;
 use carrack_proto::workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient};
 use rand::{RngExt, seq::IteratorRandom};
 use serde_json::json;

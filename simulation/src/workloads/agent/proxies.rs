@@ -4,9 +4,9 @@
 use std::{io, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
-use carrack_host::network::Network;
+use carrack_base::network::Network;
+use carrack_daemon::proxy::{self, ProxyOptions, ProxyPorts, Upstream, UpstreamTarget};
 use carrack_raft::ports::BoxedStream;
-use carrack_roles::proxy::{self, ProxyOptions, ProxyPorts, Upstream, UpstreamTarget};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,

@@ -8,7 +8,7 @@ use carrack_authority::{
     spiffe::SpiffeId,
     x509::{CertificateFacts, der, pem},
 };
-use carrack_host::{
+use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     network::relay::{BoxedRelayStream, RelayNetwork},
     tls::{

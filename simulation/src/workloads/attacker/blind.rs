@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use carrack_host::tls::clock::TlsClock;
+use carrack_base::tls::clock::TlsClock;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},

@@ -6,15 +6,15 @@ use carrack_authority::{
     id::FeatureLevel,
     x509::{RequestedName, build_csr},
 };
-use carrack_host::{
+use carrack_base::{
     keys::sealing::Sealer,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
     },
 };
+use carrack_daemon::server::{join_token::JoinTokenText, token_text::SECRET_BYTES};
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
-use carrack_roles::server::{join_token::JoinTokenText, token_text::SECRET_BYTES};
 use futures::FutureExt;
 use rand::{Rng, RngExt, seq::IndexedRandom};
 use serde_json::json;

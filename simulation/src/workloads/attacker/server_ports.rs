@@ -11,8 +11,8 @@ use carrack_authority::{
         server::{ServerProfile, ServerRootProfile, server, server_root},
     },
 };
-use carrack_host::{network::Network, tls::clock::TlsClock};
-use carrack_outside::provider::builtin::ServerToSign;
+use carrack_base::{network::Network, tls::clock::TlsClock};
+use carrack_integrations::provider::builtin::ServerToSign;
 use carrack_proto::{
     raft::{ReadClockRequest, ReadIndexRequest, raft_client::RaftClient},
     wan::{CallRequest, calls_client::CallsClient},

@@ -14,7 +14,7 @@ use carrack_authority::{
         csr::{CsrLimits, VerifiedCsr, VerifiedIssuerCsr},
     },
 };
-use carrack_host::keys::secret::KeyMaker;
+use carrack_base::keys::secret::KeyMaker;
 
 use super::*;
 use crate::{

@@ -1,7 +1,7 @@
 //! Tokens of one datacenter: they are honoured there, also when the primary makes another one with their public id or their secret, and
 //! nowhere else (Consul's CVE-2020-13170).
 
-use carrack_roles::server::error_reason::ErrorReason;
+use carrack_daemon::server::error_reason::ErrorReason;
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;

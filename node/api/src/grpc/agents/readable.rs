@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{State, acl::AccessorId, id::Digest, intention::Party, spiffe::Name, time::Timestamp};
-use carrack_roles::server::topics::{Following, Topic};
+use carrack_daemon::server::topics::{Following, Topic};
 
 /// What is told where no token of the agent's may read a destination.
 pub(super) const NOT_READABLE: &str = "no token that this agent follows may read the intentions of this destination";

@@ -10,15 +10,15 @@ use carrack_authority::{
     id::{Digest, FeatureLevel, Revision},
     spiffe::Name,
 };
-use carrack_host::log;
-use carrack_proto::agent::{
-    FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe,
-};
-use carrack_roles::server::{
+use carrack_base::log;
+use carrack_daemon::server::{
     agents::ToldToAll,
     connected::AgentPresence,
     context::Context,
     topics::{Following, Found, Topic},
+};
+use carrack_proto::agent::{
+    FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe,
 };
 use futures::{Stream, StreamExt};
 use tokio::{

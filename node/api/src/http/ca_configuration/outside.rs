@@ -8,8 +8,8 @@ use carrack_authority::{
     outside::OutsideProvider,
     root::{Ca, Root},
 };
-use carrack_host::log;
-use carrack_outside::provider::{
+use carrack_base::log;
+use carrack_integrations::provider::{
     ProviderError, RootRequest,
     builtin::BUILTIN,
     outside::{

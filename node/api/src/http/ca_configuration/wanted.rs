@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use axum::body::Bytes;
 use carrack_authority::{ca_config::CaConfig, key::KeyKind};
-use carrack_outside::provider::outside::Settings;
+use carrack_integrations::provider::outside::Settings;
 use serde_json::Value;
 use zeroize::Zeroizing;
 

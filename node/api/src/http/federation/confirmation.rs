@@ -10,7 +10,7 @@ use carrack_authority::{
     root::Ca,
     rotation::STANDING_TOLD_EVERY,
 };
-use carrack_roles::server::reports::exchange::poll_peers;
+use carrack_daemon::server::reports::exchange::poll_peers;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 

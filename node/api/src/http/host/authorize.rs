@@ -9,7 +9,7 @@ use carrack_authority::{
     revocation::Revocation,
     time::Timestamp,
 };
-use carrack_roles::agent::followed::UnknownError;
+use carrack_daemon::agent::followed::UnknownError;
 use tokio::time::Instant;
 use uuid::Uuid;
 

@@ -2,7 +2,7 @@
 
 use axum::{body::Body, http::StatusCode, response::Response};
 use carrack_authority::time::Timestamp;
-use carrack_host::telemetry::metrics::AgentReading;
+use carrack_base::telemetry::metrics::AgentReading;
 
 use super::{HostCall, HostEdge};
 use crate::http::{

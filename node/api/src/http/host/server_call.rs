@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use axum::http::Method;
-use carrack_proto::{
-    agent::calls_client::CallsClient,
-    convert::agent::{call_to_wire, called_from_wire},
-};
-use carrack_roles::{
+use carrack_daemon::{
     agent::{followed::Followed, link::Link},
     server::{
         datacenters::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
         grpc_client::reason,
         wan::WAN_MESSAGE_BYTES_MAX,
     },
+};
+use carrack_proto::{
+    agent::calls_client::CallsClient,
+    convert::agent::{call_to_wire, called_from_wire},
 };
 use tokio::time::timeout;
 use tonic::{Code, Status};

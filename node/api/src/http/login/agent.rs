@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use carrack_authority::spiffe::Name;
-use carrack_host::log;
+use carrack_base::log;
 
 use super::{
     super::{agents::agent_token, call::Call, error::HttpError, fields::Fields},

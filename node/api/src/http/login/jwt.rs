@@ -8,7 +8,7 @@ pub(in crate::http) mod warnings;
 use std::time::Duration;
 
 use carrack_authority::time::Timestamp;
-use carrack_host::jwt::{
+use carrack_base::jwt::{
     algorithm::Algorithm,
     token::{SignedToken, UnverifiedToken, VerifiedClaims, VerifiedPayload},
 };

@@ -10,7 +10,7 @@ use std::{
 };
 
 use carrack_authority::{login::METHODS_MAX, stable_text::PLATFORM_KEYS};
-use carrack_host::{
+use carrack_base::{
     jwt::token::{SignedToken, VerifiedPayload},
     log,
 };

@@ -9,8 +9,8 @@ use carrack_authority::{
     login::AuthMethod,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
-use carrack_host::{jwt::token::UnverifiedToken, log};
-use carrack_outside::platform::{
+use carrack_base::{jwt::token::UnverifiedToken, log};
+use carrack_integrations::platform::{
     kubernetes::{
         KUBERNETES, TOKEN_BYTES_MAX, Trouble,
         account::is_namespace,

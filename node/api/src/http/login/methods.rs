@@ -14,7 +14,7 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
-use carrack_outside::platform::kubernetes::KUBERNETES;
+use carrack_integrations::platform::kubernetes::KUBERNETES;
 use serde::Serialize;
 use serde_json::Value;
 

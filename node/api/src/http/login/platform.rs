@@ -1,8 +1,8 @@
 //! What an auth method takes for a proof, by its type: Kubernetes' word, or a signature.
 
 use carrack_authority::{State, given::Given, login::AuthMethod, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD};
-use carrack_host::{jwt::token::UnverifiedToken, log};
-use carrack_outside::platform::kubernetes::{
+use carrack_base::{jwt::token::UnverifiedToken, log};
+use carrack_integrations::platform::kubernetes::{
     ANNOTATION, KUBERNETES, Proven, Trouble, account::Account, settings::Settings,
 };
 use serde_json::{Value, json};

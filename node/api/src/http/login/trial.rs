@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use axum::response::Response;
 use carrack_authority::{given::Given, login::AuthMethod, stable_text::BINDING_RULE_TEST};
-use carrack_host::log;
+use carrack_base::log;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;

@@ -4,7 +4,7 @@ use carrack_authority::{
     spiffe::{Identity, SpiffeId},
     x509::{csr::CsrError, extension::AlternativeName},
 };
-use carrack_roles::server::desk::IssueError;
+use carrack_daemon::server::desk::IssueError;
 
 use super::super::{agent::of_issue, error::HttpError};
 

@@ -13,7 +13,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
 };
-use carrack_roles::server::desk::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_daemon::server::desk::{DnsNames, Granted, IssueRequest, Issued};
 use serde::Serialize;
 use serde_json::Value;
 

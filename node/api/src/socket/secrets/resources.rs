@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use carrack_authority::{given::Given, spiffe, x509::pem::encode_certificates};
+use carrack_daemon::agent::leaf_source::KeptLeaf;
 use carrack_proto::{
     convert::envoy::packed,
     envoy_secrets::{
@@ -9,7 +10,6 @@ use carrack_proto::{
         TypedExtensionConfig, secret::Type,
     },
 };
-use carrack_roles::agent::leaf_source::KeptLeaf;
 use tonic::Status;
 
 use crate::socket::identities::Identity;

@@ -8,8 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::super::alone::SESSION_TOKEN;
-use super::operations::refusal;
+use super::{super::alone::SESSION_TOKEN, operations::refusal};
 
 /// A way to fail.
 #[derive(Clone, Copy, Debug)]

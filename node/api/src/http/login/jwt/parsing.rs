@@ -1,7 +1,7 @@
 //! Entry points without IO into the parsers behind JWT logins, for tests and fuzz targets.
 
 use carrack_authority::time::Timestamp;
-use carrack_host::jwt::token::UnverifiedToken;
+use carrack_base::jwt::token::UnverifiedToken;
 use serde_json::Value;
 
 use super::{JwtMethod, KeySource, settings::check_static_keys, static_keys};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use carrack_authority::given::Given;
-use carrack_host::{
+use carrack_base::{
     jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
     keys::public::{blocks, expect_public},
 };
-use carrack_outside::platform::remote::Remote;
+use carrack_integrations::platform::remote::Remote;
 use serde_json::Value;
 
 use super::{JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};

@@ -2,11 +2,11 @@
 
 use std::{fmt, time::Duration};
 
-use carrack_host::{
+use carrack_base::{
     jwt::{key_set::KeySet, printable},
     log,
 };
-use carrack_outside::platform::remote::{Remote, body_of, failed};
+use carrack_integrations::platform::remote::{Remote, body_of, failed};
 use reqwest::Url;
 use serde_json::Value;
 

@@ -1,0 +1,97 @@
+//! `tracing`'s macros for the crates below `node/`. Operators filter log lines by targets such as `carrack::tls::acceptor`, so a target does not
+//! say which crate has the module.
+
+/// Logs an optional field without `Some(..)`: `field = value.map(log::display)`.
+pub use tracing::field::display;
+#[doc(hidden)]
+pub use tracing::{Level, event};
+
+pub use crate::{log_debug as debug, log_error as error, log_info as info, log_warn as warn};
+
+/// Twice the longest path of a module; a longer one does not compile.
+const TARGET_BYTES_MAX: usize = 128;
+/// How the path of a module begins, and how its target does.
+const BEGINNINGS: [(&str, &str); 5] = [
+    ("carrack_api", "carrack::api"),
+    ("carrack_startup", "carrack::startup"),
+    ("carrack_base", "carrack"),
+    ("carrack_integrations", "carrack"),
+    ("carrack_daemon", "carrack"),
+];
+
+/// The target of a module's log lines. `tracing` wants it as a constant.
+pub struct Target {
+    bytes: [u8; TARGET_BYTES_MAX],
+    length: usize,
+}
+
+impl Target {
+    /// Does not compile in a crate that `BEGINNINGS` lacks.
+    pub const fn of(module: &str) -> Self {
+        let mut row = 0;
+        loop {
+            let (of_module, of_target) = BEGINNINGS[row];
+            if let Some((beginning, rest)) = module.split_at_checked(of_module.len())
+                && beginning.eq_ignore_ascii_case(of_module)
+            {
+                return Self { bytes: [0; TARGET_BYTES_MAX], length: 0 }.and(of_target).and(rest);
+            }
+            row += 1;
+        }
+    }
+
+    pub const fn as_str(&self) -> &str {
+        match str::from_utf8(self.bytes.split_at(self.length).0) {
+            Ok(text) => text,
+            Err(_) => panic!("a target is made of whole texts"),
+        }
+    }
+
+    const fn and(mut self, text: &str) -> Self {
+        let (_, free) = self.bytes.split_at_mut(self.length);
+        free.split_at_mut(text.len()).0.copy_from_slice(text.as_bytes());
+        self.length += text.len();
+        self
+    }
+}
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! log_at {
+    ($level:ident, $($line:tt)+) => {{
+        const LOG_TARGET: &str = $crate::log::Target::of(module_path!()).as_str();
+        $crate::log::event!(target: LOG_TARGET, $crate::log::Level::$level, { $($line)+ })
+    }};
+}
+
+#[macro_export]
+macro_rules! log_debug {
+    ($($line:tt)+) => { $crate::log_at!(DEBUG, $($line)+) };
+}
+
+#[macro_export]
+macro_rules! log_info {
+    ($($line:tt)+) => { $crate::log_at!(INFO, $($line)+) };
+}
+
+#[macro_export]
+macro_rules! log_warn {
+    ($($line:tt)+) => { $crate::log_at!(WARN, $($line)+) };
+}
+
+#[macro_export]
+macro_rules! log_error {
+    ($($line:tt)+) => { $crate::log_at!(ERROR, $($line)+) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn targets_are_those_that_released_filters_name() {
+        assert_eq!(Target::of("carrack_base::tls::acceptor").as_str(), "carrack::tls::acceptor");
+        assert_eq!(Target::of("carrack_daemon::leader::rotate").as_str(), "carrack::leader::rotate");
+        assert_eq!(Target::of("carrack_api::http::serve").as_str(), "carrack::api::http::serve");
+    }
+}

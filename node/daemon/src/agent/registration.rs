@@ -1,0 +1,58 @@
+//! Checks before a start whether the servers still accept an agent's key.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_base::{
+    network::Network,
+    tls::{
+        client::{ClientDialer, ServerRoots},
+        clock::TlsClock,
+        identity::ServerIdentity,
+    },
+};
+use carrack_proto::agent::{Traffic, agents_client::AgentsClient};
+use carrack_raft::{error_chain::chain_of, ports::BoxedStream};
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::directory::Contacts;
+use crate::server::grpc_client::connect;
+
+/// The longest time by which unreachable servers delay the start.
+const PROBE_WITHIN: Duration = Duration::from_secs(3);
+
+/// Whether at least one server rejects the key and none accepts it. An unreachable server counts as neither.
+pub async fn is_rejected(
+    contacts: &Contacts,
+    identity: &Arc<ServerIdentity>,
+    network: &Arc<dyn Network>,
+    clock: &TlsClock,
+) -> bool {
+    let probe = async |server: &String| {
+        let roots =
+            ServerRoots::from_bundle(&contacts.server_roots).map_err(|error| Status::internal(chain_of(&error)))?;
+        let (dialer, address) =
+            (ClientDialer::showing(network.clone(), roots, clock, identity.clone()), server.clone());
+        let dial = move || {
+            let (dialer, address) = (dialer.clone(), address.clone());
+            async move { dialer.dial(&address).await.map(|stream| Box::new(stream) as BoxedStream) }
+        };
+        let channel =
+            connect(|endpoint| endpoint, dial).await.map_err(|error| Status::unavailable(chain_of(&error)))?;
+        // An empty traffic report is authenticated like every other call, and changes nothing.
+        AgentsClient::new(channel).report(Traffic::default()).await
+    };
+    let mut probes: FuturesUnordered<_> =
+        contacts.servers.iter().map(|server| timeout(PROBE_WITHIN, probe(server))).collect();
+    let mut is_rejected = false;
+    while let Some(response) = probes.next().await {
+        match response {
+            Ok(Ok(_)) => return false,
+            Ok(Err(status)) if status.code() == Code::PermissionDenied => is_rejected = true,
+            // The running agent retries these servers and reports their errors.
+            Ok(Err(_)) | Err(_) => {}
+        }
+    }
+    is_rejected
+}

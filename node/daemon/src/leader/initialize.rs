@@ -1,0 +1,67 @@
+//! The first root of the mesh CA: made, sealed, published, activated. A failure never blocks leadership; it shows in status.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    plan::{
+        initialize::{Initialize, plan},
+        renew::LOOK_AGAIN,
+    },
+    root::Ca,
+};
+use carrack_base::log;
+use carrack_integrations::provider::{Providers, RootRequest, builtin::BUILTIN};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::task::{Runs, Step, StepError, Task, propose};
+
+/// The name of this task in status.
+pub const INITIALIZE: &str = "initialize the CA";
+
+/// Makes the CA exist.
+pub struct InitializeTask {
+    pub replica: Replica,
+    pub providers: Providers,
+}
+
+impl Task for InitializeTask {
+    fn name(&self) -> &'static str {
+        INITIALIZE
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Mesh), WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            match plan(&observed.state) {
+                None => Ok(Step::Idle(LOOK_AGAIN)),
+                Some(Initialize::MakeRoot) => self.make_root(&observed.state).await,
+                Some(Initialize::Activate { root, expected }) => {
+                    let command = Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active: None };
+                    propose(&self.replica, command).await?;
+                    log::info!(%root, "the mesh CA has an active root");
+                    Ok(Step::Acted)
+                }
+            }
+        }
+        .boxed()
+    }
+}
+
+impl InitializeTask {
+    async fn make_root(&self, state: &State) -> Result<Step, StepError> {
+        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let request = RootRequest::new(state, cluster, self.replica.log_time(), "first");
+        let root = self.providers.named(state, BUILTIN)?.make_root(request).await?;
+        propose(&self.replica, Command::PublishRoot { ca: Ca::Mesh, root }).await?;
+        Ok(Step::Acted)
+    }
+}

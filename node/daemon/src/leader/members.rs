@@ -1,0 +1,160 @@
+//! The Raft membership follows the recorded servers, one guarded change at a time.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::NodeId,
+    plan::members::{MemberAction, RaftMembership, plan},
+    root::Ca,
+};
+use carrack_base::log;
+use carrack_raft::{AppliedState, Replica, Replication, Status};
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::Instant;
+
+use crate::server::{
+    staying::{Staying, name},
+    task::{Runs, Step, StepError, Task, propose},
+};
+
+/// How often the followers' lag is looked at while nothing else changes: nobody is told when a learner has caught up.
+const LOOK_AT_LAG: Duration = Duration::from_millis(500);
+
+/// A server that has answered nothing for so long is not there: a vote that it has would count, and it would not give it.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long one change of the membership may take.
+const CHANGE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Keeps the Raft membership equal to the recorded servers.
+pub struct MembersTask {
+    pub replica: Replica,
+}
+
+impl Task for MembersTask {
+    fn name(&self) -> &'static str {
+        "members"
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Members, WatchKey::Roots(Ca::Mesh), WatchKey::Roots(Ca::Server)]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let status = self.replica.status();
+            match plan(&observed.state, &membership(&status)) {
+                None => Ok(Step::Idle(LOOK_AT_LAG)),
+                Some(action) => {
+                    if !matches!(action, MemberAction::Hold { .. }) {
+                        let node = match &action {
+                            MemberAction::FinishJoint => None,
+                            MemberAction::AddLearner { node, .. }
+                            | MemberAction::Promote { node }
+                            | MemberAction::SetAddress { node, .. }
+                            | MemberAction::TransferLeadership { to: node }
+                            | MemberAction::RemoveFromRaft { node }
+                            | MemberAction::Hold { node, .. }
+                            | MemberAction::RemoveServer { node, .. } => Some(node.0),
+                        };
+                        log::info!(action = %carrack_authority::error_text::variant_words(&action), node, "changing the membership");
+                    }
+                    self.act(action, &observed.state, &status).await?;
+                    Ok(Step::Acted)
+                }
+            }
+        }
+        .boxed()
+    }
+}
+
+impl MembersTask {
+    async fn act(&self, action: MemberAction, state: &State, status: &Status) -> Result<(), StepError> {
+        let seen = status.leadership.membership.id;
+        let deadline = Instant::now() + CHANGE_WITHIN;
+        match action {
+            MemberAction::FinishJoint => self.replica.finish_joint(seen, deadline).await?,
+            MemberAction::AddLearner { node, address } => {
+                self.replica.add_learner(node, &address, seen, deadline).await?
+            }
+            MemberAction::Promote { node } => self.replica.promote(node, seen, deadline).await?,
+            MemberAction::SetAddress { node, address } => {
+                self.replica.set_address(node, &address, seen, deadline).await?
+            }
+            MemberAction::TransferLeadership { to } => self.replica.transfer_leadership(to, deadline).await?,
+            MemberAction::RemoveFromRaft { node } => {
+                // Asked now: one that fell silent a moment ago would leave a change that cannot end, and no leader.
+                let answering = self.replica.answering().await;
+                let voters = &status.leadership.membership.voters;
+                if let Some(reason) = Staying::without(node, state, voters, |voter| answering.contains(voter)).hold() {
+                    return Err(not_yet(state, node, &reason));
+                }
+                self.replica.remove(node, seen, deadline).await?;
+            }
+            MemberAction::Hold { node, .. } => {
+                let voters = &status.leadership.membership.voters;
+                let staying = Staying::without(node, state, voters, |voter| answers(status, *voter));
+                // Planned a moment ago: if they answer by now, the next look removes it.
+                let reason = staying.hold().unwrap_or_else(|| "those that would stay were no majority just now".into());
+                return Err(not_yet(state, node, &reason));
+            }
+            MemberAction::RemoveServer { node, expected } => {
+                drop(propose(&self.replica, Command::RemoveServer { node, expected }).await?);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn not_yet(state: &State, node: NodeId, reason: &str) -> StepError {
+    format!("{} is not removed yet, keep it running: {reason}", name(state, node)).into()
+}
+
+/// Whether a voter is there, as the plan counts it.
+fn answers(status: &Status, voter: NodeId) -> bool {
+    let known = || known_lag(status.replication.get(&voter)?);
+    voter == status.leadership.node || known().is_some()
+}
+
+/// How many entries a server lacks that answers and has some: of another one nothing is known.
+fn known_lag(replication: &Replication) -> Option<u64> {
+    let is_there = replication.answered.is_some_and(|ago| ago <= ANSWERED_WITHIN);
+    (is_there && replication.matched.is_some()).then_some(replication.behind)
+}
+
+fn membership(status: &Status) -> RaftMembership {
+    let (leadership, view) = (&status.leadership, &status.leadership.membership);
+    RaftMembership {
+        leader: leadership.node,
+        is_joint: view.is_joint,
+        voters: view.voters.clone(),
+        learners: view.learners.clone(),
+        addresses: view.addresses.clone(),
+        lag: status
+            .replication
+            .iter()
+            .filter_map(|(node, replication)| Some((*node, known_lag(replication)?)))
+            .collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_a_server_that_never_answered_or_answers_no_more_nothing_is_known() {
+        let known = |matched, answered: Option<u64>| {
+            known_lag(&Replication { matched, behind: 3, answered: answered.map(Duration::from_millis) })
+        };
+        assert_eq!(known(Some(7), Some(100)), Some(3));
+        assert_eq!(known(None, Some(100)), None, "an empty log of thirteen entries is not one that has caught up");
+        assert_eq!(known(Some(7), None), None);
+        assert_eq!(known(Some(7), Some(60_000)), None);
+    }
+}

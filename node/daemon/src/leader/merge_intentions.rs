@@ -1,0 +1,69 @@
+//! Destinations that differ in letter case alone are one. Those that a release before has written under several names are merged, and the
+//! log says so.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command, WatchKey,
+    intention::Party,
+    plan::{
+        merge_intentions::{Merge, plan},
+        renew::LOOK_AGAIN,
+    },
+};
+use carrack_base::log;
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::task::{Runs, Step, StepError, Task, propose};
+
+/// Merges one destination after the other.
+pub struct MergeIntentionsTask {
+    pub replica: Replica,
+}
+
+impl Task for MergeIntentionsTask {
+    fn name(&self) -> &'static str {
+        "merge intentions of one destination"
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Intentions]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let Some(merge) = plan(&observed.state) else { return Ok(Step::Idle(LOOK_AGAIN)) };
+            self.merge(merge).await?;
+            Ok(Step::Acted)
+        }
+        .boxed()
+    }
+}
+
+impl MergeIntentionsTask {
+    async fn merge(&self, Merge { name, others, put, contradictions }: Merge) -> Result<(), StepError> {
+        for (expected, intention) in put {
+            propose(&self.replica, Command::PutIntention { expected, intention: Box::new(intention) }).await?;
+        }
+        let mut merged = Vec::new();
+        for (expected, destination) in others {
+            merged.push(destination.clone());
+            let expected = Some(expected);
+            propose(&self.replica, Command::DeleteServiceIntentions { expected, destination }).await?;
+        }
+        let list = |parties: &[Party]| parties.iter().map(Party::as_str).collect::<Vec<_>>().join(", ");
+        log::warn!(
+            destination = %name,
+            merged = list(&merged),
+            contradictions = list(&contradictions),
+            "intentions of one destination stood under names that differ in letter case alone, and are merged; where they contradicted \
+             each other the denial stays: look at `carrack intention list`"
+        );
+        Ok(())
+    }
+}

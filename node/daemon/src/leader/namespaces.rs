@@ -1,0 +1,56 @@
+//! Deleted namespaces are forgotten when their last leaf has ended in every datacenter.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, WatchKey,
+    plan::{namespaces::plan, renew::LOOK_AGAIN},
+};
+use carrack_base::log;
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+
+/// The shortest pause.
+const LOOK_SOON: Duration = Duration::from_secs(1);
+
+/// Frees the names of deleted namespaces.
+pub struct NamespacesTask {
+    pub replica: Replica,
+}
+
+impl Task for NamespacesTask {
+    fn name(&self) -> &'static str {
+        "free the names of deleted namespaces"
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Policies, WatchKey::Datacenters]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let now = observed.state.now();
+            let (commands, look_again) = plan(&observed.state, now);
+            if commands.is_empty() {
+                let pause = look_again.map_or(LOOK_AGAIN, |at| at.since(now).clamp(LOOK_SOON, LOOK_AGAIN));
+                return Ok(Step::Idle(pause));
+            }
+            let mut failures = ItemFailures::default();
+            for (namespace, command) in commands {
+                let frees_name = matches!(command, Command::DeleteRole { .. });
+                let result = propose(&self.replica, command).await;
+                if failures.check(format_args!("namespace {namespace}"), result).is_some() && frees_name {
+                    log::info!(%namespace, "no unexpired leaf of the deleted namespace is left: its name is free");
+                }
+            }
+            failures.into_result(Step::Acted)
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,88 @@
+//! A retired root leaves the bundle when nothing in any datacenter depends on it; its sealed key goes with it.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::KeyId,
+    plan::{
+        renew::LOOK_AGAIN,
+        rotate::{Prune, compromised, prune},
+    },
+    root::Ca,
+    rotation::RotationCause,
+};
+use carrack_base::log;
+use carrack_integrations::provider::Providers;
+use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+
+/// The shortest pause: what is waited for ends at a whole second.
+const LOOK_SOON: Duration = Duration::from_secs(1);
+
+/// Takes retired roots out of the bundle.
+pub struct PruneTask {
+    pub replica: Replica,
+    pub providers: Providers,
+}
+
+impl PruneTask {
+    /// Has the provider give up what it has for a root. One that does not answer keeps no root in the bundle.
+    async fn leave(&self, state: &State, id: &KeyId) {
+        let Some(root) = state.roots(Ca::Mesh).find(id) else { return };
+        let left = match self.providers.of(state, root) {
+            Ok(provider) => provider.leave(root).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = left {
+            let (root, error) = (id, chain_of(&error));
+            log::warn!(%root, error, "the provider of a root that leaves the bundle keeps what it has for it: delete it there");
+        }
+    }
+}
+
+impl Task for PruneTask {
+    fn name(&self) -> &'static str {
+        "prune retired roots"
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Mesh), WatchKey::Rotation, WatchKey::Datacenters, WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let now = observed.state.now();
+            let (prunes, look_again) = prune(&observed.state, now);
+            let mut failures = ItemFailures::default();
+            for Prune { root, expected } in &prunes {
+                self.leave(&observed.state, root).await;
+                let result = propose(&self.replica, Command::PruneRoot { root: *root, expected: *expected }).await;
+                if failures.check(format_args!("root {root}"), result).is_some() {
+                    log::info!(%root, "nothing depends on the retired root any more: it has left the bundle");
+                }
+            }
+            let (drained, is_draining) = compromised(&observed.state);
+            for root in &drained {
+                let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
+                let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;
+                if failures.check(format_args!("root {root}"), result).is_some() {
+                    log::warn!(%root, "no leaf in use is under the compromised root any more: it has left the bundle");
+                }
+            }
+            if is_draining {
+                // Nobody is told when a leaf is issued anew.
+                return failures.into_result(Step::Idle(LOOK_SOON));
+            }
+            let pause = look_again.map_or(LOOK_AGAIN, |at| at.since(now).clamp(LOOK_SOON, LOOK_AGAIN));
+            failures.into_result(if prunes.is_empty() && drained.is_empty() { Step::Idle(pause) } else { Step::Acted })
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,111 @@
+//! The server CA's roots go to the Kubernetes clusters whose auth methods ask for them, and go there again when they change, or somebody has
+//! changed them there.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{WatchKey, login::AuthMethod, root::Ca, spiffe::Name, x509::pem};
+use carrack_integrations::platform::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
+use carrack_raft::AppliedState;
+use futures::{
+    StreamExt,
+    future::{BoxFuture, FutureExt, join_all},
+    stream,
+};
+use tokio::time::Instant;
+
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task};
+
+/// How often the roots are sent again that have not changed.
+const AGAIN: Duration = Duration::from_secs(600);
+/// How long it rests between two looks.
+const REST: Duration = Duration::from_secs(10);
+/// Concurrent requests to one cluster. Logins share its connections, so this is well below their limit.
+const NAMESPACES_AT_ONCE: usize = 16;
+
+/// The task's name in status.
+pub const NAME: &str = "publish the server CA in Kubernetes";
+
+/// What was sent to one namespace of one cluster, and when.
+struct Sent {
+    roots: String,
+    at: Instant,
+}
+
+/// Keeps the ConfigMaps fresh.
+pub struct PublishServerCaTask {
+    kubernetes: Arc<Kubernetes>,
+    sent: Mutex<BTreeMap<(Name, String), Sent>>,
+}
+
+impl PublishServerCaTask {
+    pub fn new(kubernetes: Arc<Kubernetes>) -> Self {
+        Self { kubernetes, sent: Mutex::default() }
+    }
+
+    fn is_due(&self, place: &(Name, String), roots: &str) -> bool {
+        let sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
+        sent.get(place).is_none_or(|sent| sent.roots != roots || sent.at.elapsed() >= AGAIN)
+    }
+
+    /// Publishes to each namespace of the method that is due. Returns the items that failed, each with its error.
+    async fn publish_all(&self, method: &AuthMethod, roots: &str) -> Vec<(String, String)> {
+        let name = &method.name;
+        let settings = match Settings::stored(&method.config) {
+            Ok(settings) => settings,
+            Err(error) => return vec![(format!("auth method `{name}`"), error)],
+        };
+        let places = settings.server_ca_namespaces.iter().map(|namespace| (name.clone(), namespace.clone()));
+        let due = places.filter(|place| self.is_due(place, roots));
+        let requests: Vec<_> = due.map(|place| self.publish(place, &settings, roots).boxed()).collect();
+        let failures: Vec<_> = stream::iter(requests).buffer_unordered(NAMESPACES_AT_ONCE).collect().await;
+        let mut failures: Vec<_> = failures.into_iter().flatten().collect();
+        failures.sort();
+        failures
+    }
+
+    async fn publish(&self, place: (Name, String), settings: &Settings, roots: &str) -> Option<(String, String)> {
+        let (method, namespace) = &place;
+        if let Err(error) = self.kubernetes.publish_server_ca(method, settings, namespace, roots).await {
+            return Some((format!("namespace {namespace}"), format!("auth method `{method}`: {error}")));
+        }
+        let sent = Sent { roots: roots.into(), at: Instant::now() };
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner).insert(place, sent);
+        None
+    }
+}
+
+impl Task for PublishServerCaTask {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Server), WatchKey::Policies]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let state = &observed.state;
+            let roots: Vec<_> = state.roots(Ca::Server).bundle().iter().map(|it| it.made.certificate.clone()).collect();
+            let roots = pem::encode_certificates(&roots);
+            self.sent.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, sent| sent.at.elapsed() < AGAIN);
+            let methods = state.logins().methods().filter(|method| method.kind == KUBERNETES);
+            let requests: Vec<_> = methods.map(|method| self.publish_all(method, &roots)).collect();
+            let mut failures = ItemFailures::default();
+            for (item, error) in join_all(requests).await.into_iter().flatten() {
+                failures.add(item, error);
+            }
+            let Some(summary) = failures.summary() else { return Ok(Step::Idle(REST)) };
+            Err(format!("pods may not find the current server CA: {summary}").into())
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,193 @@
+//! The rotation of the mesh CA's root, one step at a time: the new root is made, published and bridged, and activated when everybody who
+//! can be reached has it. In a secondary: issuing follows the primary's activation when its own agents and servers are ready.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::{KeyId, Revision},
+    key::KeyKind,
+    plan::rotate::{Rotate, due, follow, rotate},
+    root::Ca,
+    rotation::RotationRequest,
+};
+use carrack_base::{keys::serial::random_serial, log};
+use carrack_integrations::provider::{BridgeToSign, Providers, RootRequest};
+use carrack_raft::{AppliedState, Replica, ports::Entropy};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::{
+    presence::Presence,
+    task::{Runs, Step, StepError, Task, propose},
+};
+
+/// The name of this task in status.
+pub const ROTATE: &str = "rotate the root";
+
+/// How often it is looked again at who answers: nobody is told when a server has been silent for long enough.
+const LOOK_AT_SILENCE: Duration = Duration::from_secs(5);
+
+/// Takes the steps of a rotation.
+pub struct RotateTask {
+    pub replica: Replica,
+    pub providers: Providers,
+    pub entropy: Arc<dyn Entropy>,
+    pub presence: Arc<Presence>,
+    /// This server's refresh hint, if partners poll it.
+    pub polled_refresh_hint: Option<Duration>,
+}
+
+impl Task for RotateTask {
+    fn name(&self) -> &'static str {
+        ROTATE
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[
+            WatchKey::Rotation,
+            WatchKey::Roots(Ca::Mesh),
+            WatchKey::Issuers,
+            WatchKey::Acknowledgements,
+            WatchKey::Members,
+            WatchKey::Datacenters,
+            WatchKey::RevokedIssuers,
+        ]
+    }
+
+    fn troubled_by(&self) -> Option<WatchKey> {
+        Some(WatchKey::Rotation)
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let (state, absent) = (&observed.state, self.presence.absent(&self.replica));
+            if let Some(activation) = follow(state, &absent) {
+                propose(&self.replica, Command::FollowActivation { activation }).await?;
+                log::info!(activation, "this datacenter issues under the root that the primary has activated");
+                return Ok(Step::Acted);
+            }
+            let now = self.replica.log_time();
+            if let Some(request) = due(state, now) {
+                self.expect_bridge(state, &request)?;
+                let why = request.cause.as_str();
+                propose(&self.replica, Command::StartRotation(Box::new(request))).await?;
+                log::info!(why, "a rotation begins by itself");
+                return Ok(Step::Acted);
+            }
+            let next = rotate(state, now, &absent, self.polled_refresh_hint);
+            let remaining = next.partner_wait_until().map_or(Duration::MAX, |until| until.since(now));
+            match next.step {
+                Some(step) => self.take(state, step).await.map(|()| Step::Acted),
+                None => Ok(Step::Idle(remaining.min(LOOK_AT_SILENCE))),
+            }
+        }
+        .boxed()
+    }
+}
+
+impl RotateTask {
+    /// Without a bridge verifiers fail: only an operator decides to leave a provider that cannot cross-sign.
+    fn expect_bridge(&self, state: &State, request: &RotationRequest) -> Result<(), StepError> {
+        let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
+        if let Some(obstacle) = self.providers.schedule_obstacle(state).filter(|_| request.is_bridged) {
+            return Err(format!("a rotation is due ({}), but {obstacle}", request.cause.as_str()).into());
+        }
+        if !request.is_bridged || self.providers.of(state, active)?.can_cross_sign() {
+            return Ok(());
+        }
+        let why = request.cause.as_str();
+        Err(format!(
+            "a rotation is due ({why}), but the CA provider `{}` cannot cross-sign the next root: `carrack ca rotate --without-cross-signing` \
+             begins it all the same, `carrack ca schedule` changes when one is due",
+            active.made.provider
+        )
+        .into())
+    }
+
+    async fn take(&self, state: &State, step: Rotate) -> Result<(), StepError> {
+        match step {
+            Rotate::MakeRoot { rotation, expected, provider, key_kind } => {
+                self.make_root(state, rotation, expected, &provider, key_kind).await
+            }
+            Rotate::Bridge { root, expected, signed_by } => self.bridge(state, root, expected, signed_by).await,
+            Rotate::Activate { root, expected, expected_active } => {
+                let command = Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active };
+                propose(&self.replica, command).await?;
+                log::info!(%root, "leaves are issued under another root");
+                Ok(())
+            }
+            Rotate::Abandon { rotation, begins_at } => {
+                propose(&self.replica, Command::RollBack { rotation }).await?;
+                log::warn!(
+                    %rotation,
+                    %begins_at,
+                    "the rotation is given up, and the active root stays: the new one was made while the clocks were ahead, and is not valid \
+                     yet. After a compromise or by the schedule, the next one begins by itself; otherwise repeat the `carrack ca rotate` or \
+                     `carrack ca config` that began this one"
+                );
+                Ok(())
+            }
+            Rotate::Finish { rotation, expected } => {
+                propose(&self.replica, Command::FinishRotation { rotation, expected }).await?;
+                log::info!(%rotation, "the rotation is over: agents renew the leaves under the retired root");
+                Ok(())
+            }
+        }
+    }
+
+    async fn make_root(
+        &self,
+        state: &State,
+        rotation: Revision,
+        expected: Revision,
+        provider: &str,
+        key_kind: KeyKind,
+    ) -> Result<(), StepError> {
+        let provider = self.providers.named(state, provider).map_err(|error| {
+            format!(
+                "rotation {rotation} wants a root of another CA provider: {error}; `carrack ca rollback` takes it back"
+            )
+        })?;
+        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let active = state.roots(Ca::Mesh).active().map(|active| self.providers.of(state, active)).transpose();
+        // Without the former provider there is no bridge, and the root can be made all the same.
+        let is_named_by_sha1 = active.ok().flatten().is_some_and(|active| active.bridges_by_request());
+        let request = RootRequest {
+            key_kind,
+            is_named_by_sha1,
+            ..RootRequest::new(state, cluster, self.replica.log_time(), rotation)
+        };
+        let root = Box::new(provider.make_root(request).await?);
+        let id = root.id;
+        propose(&self.replica, Command::PublishRotationRoot { rotation, expected, root }).await?;
+        log::info!(%rotation, root = %id, "the new root is in the bundle");
+        Ok(())
+    }
+
+    async fn bridge(&self, state: &State, root: KeyId, expected: Revision, signed_by: KeyId) -> Result<(), StepError> {
+        let roots = state.roots(Ca::Mesh);
+        let gone = "a root has left the bundle since it was observed";
+        let (former, new) = (roots.find(&signed_by).ok_or(gone)?, roots.find(&root).ok_or(gone)?);
+        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let provider = self.providers.of(state, former)?;
+        let request = match provider.bridges_by_request() {
+            true => self.providers.of(state, new)?.request_bridge(new, &cluster.trust_domain).await?,
+            false => None,
+        };
+        let wanted = BridgeToSign {
+            request,
+            next_root: new.made.certificate.clone(),
+            trust_domain: cluster.trust_domain.clone(),
+            now: self.replica.log_time(),
+            serial: random_serial(&*self.entropy),
+        };
+        let bridge = Box::new(provider.cross_sign(former, wanted).await?);
+        propose(&self.replica, Command::BridgeRoot { root, expected, bridge }).await?;
+        log::info!(%root, %signed_by, "the active root has cross-signed the new one");
+        Ok(())
+    }
+}

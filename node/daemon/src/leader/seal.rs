@@ -1,0 +1,85 @@
+//! What is sealed follows the servers: a new one gets its slots before it is promoted, a removed one loses them.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command, WatchKey,
+    outside::{OutsideProvider, RequestedRoot},
+    plan::{
+        renew::LOOK_AGAIN,
+        seal::{Reseal, Sealed, plan},
+    },
+    root::Ca,
+};
+use carrack_integrations::provider::{BuiltinProvider, SealTo};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+
+/// Keeps root keys and the settings of CA providers openable by each server, and by no other.
+pub struct SealTask {
+    pub replica: Replica,
+    pub builtin: Arc<BuiltinProvider>,
+}
+
+impl Task for SealTask {
+    fn name(&self) -> &'static str {
+        "seal root keys"
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[
+            WatchKey::Members,
+            WatchKey::Roots(Ca::Mesh),
+            WatchKey::Roots(Ca::Server),
+            WatchKey::CaConfig,
+            WatchKey::Rotation,
+        ]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let reseals = plan(&observed.state);
+            if reseals.is_empty() {
+                return Ok(Step::Idle(LOOK_AGAIN));
+            }
+            let mut failures = ItemFailures::default();
+            for reseal in reseals {
+                let item = reseal.sealed.to_string();
+                failures.check(item, self.reseal(reseal).await);
+            }
+            failures.into_result(Step::Acted)
+        }
+        .boxed()
+    }
+}
+
+impl SealTask {
+    async fn reseal(&self, reseal: Reseal) -> Result<(), StepError> {
+        let Some(former) = reseal.sealed.key() else { return Ok(()) };
+        let seal_to = SealTo { slots: reseal.slots, recovery: reseal.recovery };
+        let anew = self.builtin.reseal(former, &seal_to).map_err(|error| error.to_string())?;
+        let command = match reseal.sealed {
+            Sealed::Root(ca, root) => {
+                Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }
+            }
+            Sealed::Provider(provider) => {
+                let (expected, provider) = (provider.modified, OutsideProvider::clone(&provider));
+                let provider = Box::new(OutsideProvider { settings: anew, ..provider });
+                Command::PutOutsideProvider { expected, provider }
+            }
+            Sealed::RequestedRoot(requested) => {
+                let (expected, requested) = (requested.modified, RequestedRoot::clone(&requested));
+                let requested = Box::new(RequestedRoot { sealed_key: Some(anew), ..requested });
+                Command::PutRequestedRoot { expected, requested }
+            }
+        };
+        propose(&self.replica, command).await?;
+        Ok(())
+    }
+}

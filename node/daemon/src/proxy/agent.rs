@@ -1,0 +1,265 @@
+//! The proxy's client of the local agent: it watches the proxy's certificate and requests authorization decisions.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    key::Der,
+    spiffe::{Name, SpiffeId, SpiffePath},
+    time::Timestamp,
+    x509::{
+        der,
+        pem::{encode, encode_certificates},
+    },
+};
+use carrack_base::{
+    keys::{
+        aws_lc::AwsLcKeyMaker,
+        secret::{KeyMaker, SecretKey},
+        server_keys::ServerCredential,
+    },
+    log,
+    tls::{
+        clock::TlsClock,
+        mesh::{Mesh, MeshPeer},
+    },
+};
+use carrack_proto::{
+    envoy_auth::{AttributeContext, CheckRequest, Peer, authorization_client::AuthorizationClient},
+    socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
+    workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
+};
+use carrack_raft::error_chain::chain_of;
+use tokio::{sync::watch, time::sleep};
+use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
+
+use super::ProxyPorts;
+use crate::server::grpc_client::{connect, reason, within};
+
+/// Where a question to the agent may name the service, if its proxy serves several.
+pub const SERVICE: &str = "carrack.service";
+/// In the question about a connection that was decided on before: it is none more.
+pub const AGAIN: &str = "carrack.again";
+/// Before the agent is asked again after it has not answered.
+pub(super) const RETRY: Duration = Duration::from_millis(500);
+/// How long the agent may take to decide: longer than it asks its server.
+const DECIDED_WITHIN: Duration = Duration::from_secs(8);
+
+/// The agent, as one proxy sees it.
+pub(super) struct Agent {
+    socket: PathBuf,
+    /// Which service it is to be, if it may be several.
+    wanted: Option<Name>,
+    /// The namespace that the user named, unless it is `default`.
+    namespace: Option<Name>,
+    ports: ProxyPorts,
+    mesh: Mesh,
+    /// The service that it is, once it has a leaf.
+    service: watch::Sender<Option<Name>>,
+    /// The connection, while the agent answers.
+    channel: watch::Sender<Option<Channel>>,
+    /// Why there was none the last time.
+    trouble: Mutex<String>,
+}
+
+/// What the agent says about a client.
+pub(super) struct Verdict {
+    pub(super) is_allowed: bool,
+    pub(super) reason: String,
+}
+
+impl Agent {
+    pub(super) fn new(socket: PathBuf, wanted: Option<Name>, namespace: Option<Name>, ports: ProxyPorts) -> Self {
+        let clock = ports.wall_clock.clone();
+        let mesh = Mesh::new(TlsClock::new(move || clock.now()));
+        let (service, channel) = (watch::Sender::new(None), watch::Sender::new(None));
+        Self { socket, wanted, namespace, ports, mesh, service, channel, trouble: Mutex::default() }
+    }
+
+    pub(super) fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
+    /// The service that this proxy is; waits for its leaf.
+    pub(super) async fn service(&self) -> Name {
+        let mut service = self.service.subscribe();
+        loop {
+            if let Some(service) = service.borrow_and_update().clone() {
+                return service;
+            }
+            // Its sender is this agent's own.
+            drop(service.changed().await);
+        }
+    }
+
+    /// Watches the proxy's certificate. While the agent is unreachable, the proxy keeps using the last one.
+    pub(super) async fn follow(&self) {
+        let mut said = String::new();
+        loop {
+            let why = match self.follow_once(&mut said).await {
+                Ok(()) => "it has ended the stream".to_owned(),
+                Err(status) => reason(&status),
+            };
+            self.trouble().clone_from(&why);
+            if why != said {
+                let socket = self.socket.display();
+                log::warn!("the agent at {socket} gives this proxy no leaf, and is asked again: {why}");
+                said = why;
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    fn trouble(&self) -> MutexGuard<'_, String> {
+        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens a new connection to the agent.
+    pub(super) async fn connect(&self) -> Result<Channel, Status> {
+        let (path, sockets) = (self.socket.clone(), self.ports.sockets.clone());
+        let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
+        channel.map_err(|error| Status::unavailable(chain_of(&error)))
+    }
+
+    async fn follow_once(&self, said: &mut String) -> Result<(), Status> {
+        // Decisions must not depend on issuance: open connections are denied also while the agent cannot provide a certificate.
+        let connected = self.connect().await;
+        self.channel.send_replace(connected.as_ref().ok().cloned());
+        let (channel, request) = (connected?, workload_request(X509svidRequest {}));
+        let mut answers = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
+        while let Some(answer) = answers.message().await? {
+            self.take(answer.svids)?;
+            said.clear();
+        }
+        Ok(())
+    }
+
+    fn is_wanted(&self, service: &Name) -> bool {
+        match (&self.wanted, &self.namespace) {
+            (Some(wanted), _) => wanted == service,
+            (None, Some(namespace)) => service.namespace() == namespace.as_str(),
+            (None, None) => true,
+        }
+    }
+
+    /// The requested identity, spelled as the user would type it.
+    fn describe_wanted(&self) -> String {
+        match (&self.wanted, &self.namespace) {
+            (Some(wanted), Some(_)) => format!("{}/{}", wanted.namespace(), wanted.local()),
+            (Some(wanted), None) => wanted.to_string(),
+            (None, Some(namespace)) => format!("a service of the namespace `{namespace}`"),
+            (None, None) => "a service".into(),
+        }
+    }
+
+    /// Takes over the leaf of the wanted service.
+    fn take(&self, svids: Vec<X509svid>) -> Result<(), Status> {
+        let is_it = |svid: &X509svid| {
+            let service = service_of(&svid.spiffe_id);
+            service.filter(|service| self.is_wanted(service))
+        };
+        let names: Vec<String> = svids.iter().map(|svid| svid.spiffe_id.clone()).collect();
+        let mut fitting = svids.into_iter().filter_map(|svid| Some((is_it(&svid)?, svid)));
+        let (service, svid) = match (fitting.next(), fitting.next()) {
+            (Some(only), None) => only,
+            (Some(_), Some(_)) => {
+                let names = names.join(", ");
+                return Err(Status::failed_precondition(format!(
+                    "this program may be {names}: choose one with --service"
+                )));
+            }
+            (None, _) => {
+                let wanted = self.describe_wanted();
+                return Err(Status::failed_precondition(format!(
+                    "this program is {}, not {wanted}. A binding rule that came after its login counts from the next one on: delete the login's \
+                     token, which `carrack acl token list` shows",
+                    names.join(", ")
+                )));
+            }
+        };
+        let wrong = |error: &dyn std::error::Error| Status::internal(chain_of(error));
+        let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
+        let chain_pem = encode_certificates(&certificates(&svid.x509_svid)?);
+        let credential = ServerCredential { key: key(&svid)?, chain_pem };
+        self.mesh.set_identity(&credential, id.trust_domain).map_err(|error| wrong(&error))?;
+        self.service.send_if_modified(|known| known.replace(service.clone()) != Some(service));
+        Ok(())
+    }
+
+    /// Asks whether a client may reach the service.
+    /// `is_open`: it was let in before.
+    pub(super) async fn decide(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
+        let away = || Status::unavailable(format!("the agent is unreachable: {}", self.trouble()));
+        let channel = self.channel.borrow().clone().ok_or_else(away)?;
+        let certificate = in_url(&encode_certificates(&peer.chain));
+        let again = is_open.then(|| (AGAIN.to_owned(), String::new()));
+        let context_extensions = again.into_iter().chain([(SERVICE.to_owned(), service.to_string())]).collect();
+        let attributes = AttributeContext {
+            source: Some(Peer { principal: peer.id.to_string(), certificate }),
+            context_extensions,
+            ..AttributeContext::default()
+        };
+        let question = CheckRequest { attributes: Some(attributes) };
+        let mut client = AuthorizationClient::new(channel);
+        let answer = within(DECIDED_WITHIN, question, |request| client.check(request)).await?;
+        let status = answer.status.unwrap_or_default();
+        Ok(Verdict { is_allowed: status.code == 0, reason: status.message })
+    }
+
+    /// Says when clients that were let in have to be asked about again.
+    pub(super) async fn changes(&self, service: &Name) -> Result<Streaming<Change>, Status> {
+        let mut channels = self.channel.subscribe();
+        // Its sender is this agent's own.
+        let channel = channels.wait_for(Option::is_some).await.ok().and_then(|channel| channel.clone());
+        let channel = channel.ok_or_else(|| Status::unavailable("this proxy ends"))?;
+        let question = ChangesRequest { service: service.to_string() };
+        Ok(ConnectionsClient::new(channel).changes(question).await?.into_inner())
+    }
+
+    /// Waits until the wall clock reaches `time`.
+    pub(super) async fn sleep_until(&self, time: Timestamp) {
+        sleep(time.since(self.ports.wall_clock.now())).await;
+    }
+}
+
+/// Adds the metadata that the Workload API requires.
+pub(super) fn workload_request<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
+    request
+}
+
+fn service_of(id: &str) -> Option<Name> {
+    match id.parse::<SpiffeId>().ok()?.path {
+        SpiffePath::Service { service, .. } => Some(service),
+        _ => None,
+    }
+}
+
+pub(super) fn certificates(joined: &[u8]) -> Result<Vec<Der>, Status> {
+    der::split(joined).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn key(svid: &X509svid) -> Result<SecretKey, Status> {
+    let pem = zeroize::Zeroizing::new(encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key)));
+    AwsLcKeyMaker.import(&pem).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Text in URL encoding, as Envoy passes certificates on.
+fn in_url(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len() + text.len() / 8);
+    for byte in text.bytes() {
+        match byte {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => encoded.push(byte.into()),
+            // Writing to a string cannot fail.
+            _ => drop(std::fmt::Write::write_fmt(&mut encoded, format_args!("%{byte:02X}"))),
+        }
+    }
+    encoded
+}
+
+/// The agent of a proxy is asked by several tasks.
+pub(super) type SharedAgent = Arc<Agent>;

@@ -1,0 +1,133 @@
+//! Address selection on a mock network with a paused clock. An address is identified by its port.
+
+use carrack_base::network::relay::RelayListener;
+use carrack_raft::ports::BoxedStream;
+use futures::future::{BoxFuture, FutureExt, pending, ready};
+use tokio::{
+    io::{AsyncReadExt, empty, join, sink},
+    time::sleep,
+};
+
+use super::*;
+
+#[derive(Clone, Copy)]
+enum Fault {
+    Refused,
+    BlackHole,
+    BadHandshake,
+    SilentHandshake,
+}
+
+#[derive(Default)]
+struct MockNetwork {
+    faults: Mutex<BTreeMap<u16, Fault>>,
+    /// The ports that every name resolves to. `None` is a resolver that does not respond.
+    dns: Mutex<Option<Vec<u16>>>,
+    attempts: Mutex<Vec<SocketAddr>>,
+}
+
+impl RelayNetwork for MockNetwork {
+    fn listen(&self, _: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn RelayListener>>> {
+        ready(Err(io::ErrorKind::Unsupported.into())).boxed()
+    }
+
+    fn resolve(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        let Some(ports) = self.dns.lock().unwrap().clone() else { return pending().boxed() };
+        ready(Ok(ports.into_iter().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect())).boxed()
+    }
+
+    /// The server's handshake is its port.
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<BoxedRelayStream>> {
+        self.attempts.lock().unwrap().push(address);
+        let stream: BoxedStream = match self.faults.lock().unwrap().get(&address.port()) {
+            Some(Fault::Refused) => return ready(Err(io::ErrorKind::ConnectionRefused.into())).boxed(),
+            Some(Fault::BlackHole) => return pending().boxed(),
+            Some(Fault::BadHandshake) => Box::new(empty()),
+            Some(Fault::SilentHandshake) => Box::new(join(tokio::io::simplex(1).0, sink())),
+            None => Box::new(join(io::Cursor::new(address.port().to_be_bytes()), sink())),
+        };
+        ready(Ok(Box::new(stream) as BoxedRelayStream)).boxed()
+    }
+}
+
+fn endpoints(names: &str, selection: Selection) -> (Arc<MockNetwork>, Arc<Endpoints>) {
+    let network = Arc::new(MockNetwork::default());
+    let names: Vec<String> = names.split(',').map(str::to_owned).collect();
+    (network.clone(), Endpoints::new(network, &names, selection))
+}
+
+async fn reach(endpoints: &Arc<Endpoints>) -> io::Result<u16> {
+    endpoints.connect(|mut stream| async move { stream.read_u16().await }).await
+}
+
+async fn reach_often(endpoints: &Arc<Endpoints>, count: usize) -> Vec<u16> {
+    let mut ports = Vec::new();
+    for _ in 0..count {
+        ports.push(reach(endpoints).await.unwrap());
+    }
+    ports
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_are_balanced_across_listed_and_resolved_addresses() {
+    let (network, endpoints) = endpoints("127.0.0.1:1,db.test:9", Selection::RoundRobin);
+    *network.dns.lock().unwrap() = Some(vec![2, 3]);
+    assert_eq!(reach_often(&endpoints, 6).await, [1, 2, 3, 1, 2, 3]);
+    *network.dns.lock().unwrap() = Some(vec![4]);
+    sleep(LOOKUP_TTL).await;
+    assert_eq!(reach_often(&endpoints, 4).await, [4, 1, 4, 1]);
+    assert_eq!(endpoints.lock().health.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_address_delays_only_one_connection_per_retry_and_is_used_again_later() {
+    for fault in [Fault::Refused, Fault::BlackHole, Fault::BadHandshake, Fault::SilentHandshake] {
+        let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", Selection::RoundRobin);
+        network.faults.lock().unwrap().insert(1, fault);
+        for retries in 1..=5 {
+            let started = Instant::now();
+            assert_eq!(reach_often(&endpoints, 4).await, [2, 3, 2, 3]);
+            assert!(started.elapsed() <= ATTEMPT_DELAY);
+            assert_eq!(network.attempts.lock().unwrap().iter().filter(|address| address.port() == 1).count(), retries);
+            sleep(BACKOFF_MAX).await;
+        }
+        network.faults.lock().unwrap().clear();
+        assert_eq!(reach_often(&endpoints, 4).await, [1, 2, 3, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn addresses_that_are_down_are_tried_when_no_other_is_left() {
+    let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2", Selection::RoundRobin);
+    *network.faults.lock().unwrap() = BTreeMap::from([(1, Fault::Refused), (2, Fault::BlackHole)]);
+    let error = reach(&endpoints).await.unwrap_err().to_string();
+    assert_eq!(error, "127.0.0.1:1: connection refused; 127.0.0.1:2: timed out");
+    network.faults.lock().unwrap().remove(&2);
+    assert_eq!(reach(&endpoints).await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dns_outage_keeps_the_last_addresses() {
+    let (network, endpoints) = endpoints("db.test:9", Selection::RoundRobin);
+    assert_eq!(reach(&endpoints).await.unwrap_err().to_string(), "cannot resolve db.test:9: timed out");
+    *network.dns.lock().unwrap() = Some(vec![1]);
+    sleep(LOOKUP_TTL).await;
+    assert_eq!(reach(&endpoints).await.unwrap(), 1);
+    *network.dns.lock().unwrap() = None;
+    for _ in 0..3 {
+        sleep(ATTEMPT_TIMEOUT + LOOKUP_TTL).await;
+        let started = Instant::now();
+        assert_eq!(reach_often(&endpoints, 3).await, [1, 1, 1]);
+        assert!(started.elapsed() <= ATTEMPT_DELAY);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn localhost_means_both_loopback_addresses_without_dns() {
+    let (network, endpoints) = endpoints("localhost:1", Selection::First);
+    reach_often(&endpoints, 2).await;
+    network.faults.lock().unwrap().insert(1, Fault::Refused);
+    reach(&endpoints).await.unwrap_err();
+    let attempts: Vec<String> = network.attempts.lock().unwrap().iter().map(ToString::to_string).collect();
+    assert_eq!(attempts, ["127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1", "[::1]:1"]);
+}

@@ -1,0 +1,110 @@
+//! A connection whose bytes are counted while it is open: one that lasts is seen, and one that is ended counts too.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use carrack_base::network::relay::{BoxedRelayStream, RelayStream};
+use futures::future::BoxFuture;
+use prometheus_client::metrics::counter::Counter;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The most bytes that are carried before the counter hears of them. It does so, too, whenever there is nothing more to read.
+const UNTOLD_BYTES_MAX: u64 = 1 << 20;
+
+/// The connection to the program behind a proxy.
+pub(super) struct Metered {
+    stream: BoxedRelayStream,
+    bytes: Counter,
+    untold: u64,
+}
+
+impl Metered {
+    pub(super) fn new(stream: BoxedRelayStream, bytes: Counter) -> Self {
+        Self { stream, bytes, untold: 0 }
+    }
+
+    fn carried(&mut self, bytes: usize) {
+        self.untold += bytes as u64;
+        if self.untold >= UNTOLD_BYTES_MAX {
+            self.tell();
+        }
+    }
+
+    fn tell(&mut self) {
+        if self.untold > 0 {
+            self.bytes.inc_by(std::mem::take(&mut self.untold));
+        }
+    }
+}
+
+impl Drop for Metered {
+    fn drop(&mut self) {
+        self.tell();
+    }
+}
+
+impl RelayStream for Metered {
+    fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
+        self.stream.wait_until_sent()
+    }
+}
+
+impl AsyncRead for Metered {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        match read.is_pending() {
+            true => self.tell(),
+            false => self.carried(buffer.filled().len() - before),
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Metered {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if let Poll::Ready(Ok(count)) = written {
+            self.carried(count);
+        }
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_raft::ports::BoxedStream;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn bytes_count_while_a_connection_is_open_and_when_it_is_ended() {
+        let (near, mut far) = duplex(100);
+        let bytes = Counter::default();
+        let mut metered = Metered::new(Box::new(Box::new(near) as BoxedStream), bytes.clone());
+        metered.write_all(b"hello").await.unwrap();
+        far.write_all(b"you").await.unwrap();
+        metered.read_exact(&mut [0; 3]).await.unwrap();
+        assert!(futures::poll!(std::pin::pin!(metered.read_u8())).is_pending());
+        assert_eq!(bytes.get(), 8, "it is still open");
+        metered.write_all(b"more").await.unwrap();
+        drop(metered);
+        assert_eq!(bytes.get(), 12, "nobody has read what was written last");
+    }
+}

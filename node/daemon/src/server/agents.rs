@@ -1,0 +1,129 @@
+//! What this server tells agents, made once for all of their streams.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    State, WatchKey,
+    id::{NodeId, Revision},
+    intention::DefaultPolicy,
+    member::Member,
+    plan::reissue::leaving,
+    root::{Ca, Root},
+    spiffe::Name,
+};
+use carrack_base::log;
+use carrack_proto::{
+    agent,
+    convert::agent::{BundleTold, bundle_to_wire},
+};
+use carrack_raft::Replica;
+use futures::future::select_all;
+use tokio::{
+    sync::watch,
+    time::{Duration, Instant},
+};
+
+/// How long it is waited for a change at once.
+const LOOK_AGAIN: Duration = Duration::from_secs(60);
+
+/// What every agent is told.
+#[derive(Clone, Debug, Default)]
+pub struct ToldToAll {
+    /// The bundle, and the revision of the last change in it; `None`: this datacenter has not begun.
+    pub bundle: Option<(Revision, Arc<agent::Bundle>)>,
+    /// Whether this server is being removed: its agents go to another one before it hears nothing more.
+    pub is_leaving: bool,
+}
+
+/// The tables that it is made of.
+const WATCHED: [WatchKey; 7] = [
+    WatchKey::Roots(Ca::Mesh),
+    WatchKey::Roots(Ca::Server),
+    WatchKey::RevokedIssuers,
+    WatchKey::Members,
+    WatchKey::ServiceNames,
+    WatchKey::JwtKeys,
+    WatchKey::FederatedBundles,
+];
+/// Of how many services agents hear that their DNS names have changed. Leaves of services that changed before get them when they are
+/// renewed anyway.
+const RENAMED_MAX: usize = 256;
+
+/// Keeps what every agent is told current until `stopped` turns true.
+pub async fn tell(
+    replica: Replica,
+    (node, default_policy): (NodeId, DefaultPolicy),
+    told: watch::Sender<Arc<ToldToAll>>,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let work = async {
+        loop {
+            let state = replica.state().state.clone();
+            publish(&told, &state, node, default_policy);
+            let deadline = Instant::now() + LOOK_AGAIN;
+            let changes = WATCHED.iter().map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
+            if let (Err(error), ..) = select_all(changes).await {
+                log::warn!(%error, "agents receive changes late");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+}
+
+fn publish(told: &watch::Sender<Arc<ToldToAll>>, state: &State, node: NodeId, default_policy: DefaultPolicy) {
+    let bundle = bundle(state, default_policy).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
+    let revision = WATCHED.iter().map(|key| state.modified(key)).max().unwrap_or_default();
+    let bundle = bundle.map(|bundle| (revision, bundle));
+    let is_leaving = state.member(node).is_some_and(|member| member.is_leaving);
+    told.send_if_modified(|told| {
+        // The revision is that of the tables, so that every server says the same of the same bundle: an agent that comes from another
+        // server tells by it who is behind.
+        let revision_of =
+            |bundle: &Option<(Revision, Arc<agent::Bundle>)>| bundle.as_ref().map(|(revision, _)| *revision);
+        let is_news = revision_of(&told.bundle) != revision_of(&bundle);
+        if is_news {
+            *told = Arc::new(ToldToAll { bundle, is_leaving });
+        }
+        is_news
+    });
+}
+
+/// What verifiers trust, and where this datacenter's servers are; `None` before it has begun.
+pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleTold> {
+    let cluster = state.cluster()?;
+    let stays = |member: &&Arc<Member>| !member.is_leaving;
+    let bare = |root: &Arc<Root>| {
+        let mut root = Root::clone(root);
+        root.made.sealed_key = None;
+        root
+    };
+    Some(BundleTold {
+        default_policy,
+        cluster: cluster.id,
+        trust_domain: cluster.trust_domain.clone(),
+        primary: state.primary().unwrap_or(&cluster.datacenter).clone(),
+        roots: state.roots(Ca::Mesh).bundle().iter().map(bare).collect(),
+        server_roots: state.roots(Ca::Server).bundle().iter().map(|root| root.made.certificate.clone()).collect(),
+        servers: state.members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
+        revoked_issuers: state.revoked_issuers().clone(),
+        leaving: leaving(state),
+        deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),
+        renamed: state
+            .named_services()
+            .latest()
+            .take(RENAMED_MAX)
+            .map(|record| (record.service.clone(), record.modified))
+            .collect(),
+        jwt_keys: state.jwt_keys().map(|key| key.public_key.clone()).collect(),
+        federated_bundles: state
+            .federated_bundles()
+            .filter(|bundle| !bundle.document.is_empty())
+            .map(|bundle| (bundle.trust_domain.clone(), bundle.document.clone()))
+            .collect(),
+        sequence: state.bundle_sequence(),
+    })
+}

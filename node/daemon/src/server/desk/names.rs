@@ -1,0 +1,50 @@
+//! Selects the DNS names of a leaf. The state machine checks their owner again, but cannot check name constraints.
+
+use std::collections::BTreeSet;
+
+use carrack_authority::{
+    State,
+    spiffe::{Identity, SpiffeId, SpiffePath},
+    x509::{VerifiedCsr, dns_constraints::DnsConstraints, dns_name::DnsName},
+};
+use carrack_base::log;
+
+use super::{DnsNames, IssueError};
+
+/// The DNS names to add to the leaf for `csr`, under a root with these `constraints`.
+pub(super) fn select(
+    state: &State,
+    constraints: &DnsConstraints,
+    csr: &VerifiedCsr,
+    wanted: DnsNames,
+) -> Result<BTreeSet<DnsName>, IssueError> {
+    let check = |name: &str| {
+        constraints.check(name).map_err(|violation| {
+            IssueError::ForeignDnsName(format!(
+                "{violation}; the certificate would not verify, so use a name that the CA allows"
+            ))
+        })
+    };
+    if let Identity::LinkerdDns(name) = csr.identity() {
+        check(name)?;
+    }
+    let requested = csr.dns_names();
+    if !requested.is_empty() {
+        requested.iter().try_for_each(|name| check(name.as_str()))?;
+        state.check_names_of(csr.identity(), requested).map_err(IssueError::ForeignDnsName)?;
+        return Ok(requested.clone());
+    }
+    let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = csr.identity() else {
+        return Ok(BTreeSet::new());
+    };
+    let record = state.named_services().of(service).filter(|_| wanted == DnsNames::All);
+    let mut names = BTreeSet::new();
+    for name in record.iter().flat_map(|record| &record.names) {
+        match constraints.check(name.as_str()) {
+            Ok(()) => names.extend([name.clone()]),
+            // An older version or a rollback can leave such a name registered. Refusing the leaf would take the service off the mesh.
+            Err(violation) => log::warn!(%service, %violation, "a registered DNS name is omitted from the certificate"),
+        }
+    }
+    Ok(names)
+}

@@ -1,0 +1,254 @@
+//! The loop that every reconciler and every task about this server's own certificates runs in: observe, decide, act, wait.
+//!
+//! A failure never ends the loop and never blocks leadership: it is kept in [`Troubles`] for `carrack status`, and tried again.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{Command, Outcome, WatchKey};
+use carrack_base::log;
+use carrack_raft::{AppliedState, Leadership, Replica, error_chain::describe};
+use futures::future::{BoxFuture, FutureExt, select_all};
+use tokio::{sync::watch, time::Instant};
+
+/// How long a command of this server's own tasks may take to commit.
+pub const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
+/// The first pause after a failure; it doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+/// The longest pause between two tries: an operator who mends the cause sees the effect soon.
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// How soon a task that failed may step again when something changes that it looks at: changes can follow each other closely.
+const AFTER_CHANGE: Duration = Duration::from_secs(1);
+/// How long an observation may take before it counts as failed.
+const OBSERVE_WITHIN: Duration = Duration::from_secs(5);
+/// The most failed items that one task names in `status`. The rest are counted.
+const FAILURES_NAMED_MAX: usize = 64;
+
+/// What a step came to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Something was done: observe again at once.
+    Acted,
+    /// Nothing is to be done before something changes or this time has passed.
+    Idle(Duration),
+}
+
+/// Why a step failed, in words for the operator.
+pub type StepError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Collects the errors of independent items, so that a task can continue with the others and report them together.
+#[derive(Debug, Default)]
+pub(crate) struct ItemFailures {
+    items_by_error: BTreeMap<String, Vec<String>>,
+    count: usize,
+}
+
+impl ItemFailures {
+    pub(crate) fn add(&mut self, item: impl Display, error: impl Display) {
+        self.count += 1;
+        if self.count <= FAILURES_NAMED_MAX {
+            self.items_by_error.entry(error.to_string()).or_default().push(item.to_string());
+        }
+    }
+
+    /// Records the error of `result`, or returns its value.
+    pub(crate) fn check<T>(&mut self, item: impl Display, result: Result<T, StepError>) -> Option<T> {
+        result.map_err(|error| self.add(item, describe(&*error))).ok()
+    }
+
+    /// Names the failed items, grouped by error.
+    pub(crate) fn summary(&self) -> Option<String> {
+        let named = self.items_by_error.iter().map(|(error, items)| format!("{}: {error}", items.join(", ")));
+        let unnamed = self.count.saturating_sub(FAILURES_NAMED_MAX);
+        let rest = (unnamed > 0).then(|| format!("and {unnamed} more"));
+        (self.count > 0).then(|| named.chain(rest).collect::<Vec<_>>().join("; "))
+    }
+
+    /// Returns `step` if no item failed.
+    pub(crate) fn into_result(self, step: Step) -> Result<Step, StepError> {
+        self.summary().map_or(Ok(step), |summary| Err(summary.into()))
+    }
+}
+
+/// Who runs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Runs {
+    /// The leader alone, on what it read linearizably.
+    OnLeader,
+    /// Every server, on its own applied state.
+    Everywhere,
+}
+
+/// One thing that is kept true.
+pub trait Task: Send + Sync + 'static {
+    /// Its name in logs and in status.
+    fn name(&self) -> &'static str;
+    /// Who runs it.
+    fn runs(&self) -> Runs;
+    /// What it looks at.
+    fn watches(&self) -> &'static [WatchKey];
+    /// What its trouble is about: the trouble is forgotten when that changes.
+    fn troubled_by(&self) -> Option<WatchKey> {
+        None
+    }
+    /// Errors to report after a successful step. Unlike a failed step, they do not delay the next one.
+    fn lasting_errors(&self) -> Option<String> {
+        None
+    }
+    /// Decides on what was observed, and does at most one thing.
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>>;
+}
+
+/// What goes wrong now, by task.
+#[derive(Clone, Debug, Default)]
+pub struct Troubles(Arc<Mutex<BTreeMap<&'static str, String>>>);
+
+impl Troubles {
+    /// Every trouble, with its task.
+    pub fn list(&self) -> Vec<(&'static str, String)> {
+        self.lock().iter().map(|(task, text)| (*task, text.clone())).collect()
+    }
+
+    /// The trouble of one task.
+    pub fn of(&self, task: &str) -> Option<String> {
+        self.lock().get(task).cloned()
+    }
+
+    fn set(&self, task: &'static str, text: Option<String>) {
+        match text {
+            Some(text) => self.lock().insert(task, text),
+            None => self.lock().remove(task),
+        };
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<&'static str, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs a task until `stop` turns true.
+pub async fn run(task: Arc<dyn Task>, replica: Replica, troubles: Troubles, mut stop: watch::Receiver<bool>) {
+    let mut stopped = stop.clone();
+    let work = async {
+        loop {
+            wait_for_turn(&*task, &replica).await;
+            take_turn(&*task, &replica, &troubles).await;
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+    stop.mark_unchanged();
+}
+
+async fn wait_for_turn(task: &dyn Task, replica: &Replica) {
+    if task.runs() == Runs::OnLeader {
+        let mut status = replica.subscribe();
+        // The sender lives as long as the replica; when it is gone the stop signal ends this task.
+        if status.wait_for(Leadership::is_ready_leader).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Steps until leadership is lost; a task that runs everywhere steps for ever.
+async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
+    let mut backoff = BACKOFF_MIN;
+    while task.runs() == Runs::Everywhere || leads(replica) {
+        let seen = replica.state();
+        let result = match observe(task, replica).await {
+            Ok(observed) => task.step(observed).await,
+            Err(error) => Err(error),
+        };
+        let pause = match result {
+            Ok(step) => {
+                troubles.set(task.name(), task.lasting_errors());
+                backoff = BACKOFF_MIN;
+                match step {
+                    Step::Acted => continue,
+                    Step::Idle(pause) => pause,
+                }
+            }
+            Err(error) => {
+                let text = describe(&*error);
+                if troubles.of(task.name()).as_ref() != Some(&text) {
+                    log::warn!(task = task.name(), error = %text, "a task failed and is tried again");
+                }
+                troubles.set(task.name(), Some(text));
+                let (failed_at, pause) = (Instant::now(), backoff);
+                backoff = (backoff * 2).min(BACKOFF_MAX);
+                wait_for_change(task, replica, &seen, pause).await;
+                let is_about_another = |key| replica.state().state.modified(&key) != seen.state.modified(&key);
+                if task.troubled_by().is_some_and(is_about_another) {
+                    troubles.set(task.name(), None);
+                }
+                tokio::time::sleep_until(failed_at + pause.min(AFTER_CHANGE)).await;
+                continue;
+            }
+        };
+        wait_for_change(task, replica, &seen, pause).await;
+    }
+    if task.runs() == Runs::OnLeader {
+        troubles.set(task.name(), None);
+    }
+}
+
+fn leads(replica: &Replica) -> bool {
+    replica.subscribe().borrow().is_ready_leader()
+}
+
+async fn observe(task: &dyn Task, replica: &Replica) -> Result<Arc<AppliedState>, StepError> {
+    match task.runs() {
+        Runs::OnLeader => Ok(replica.read_linearizable(Instant::now() + OBSERVE_WITHIN).await?),
+        Runs::Everywhere => Ok(replica.state()),
+    }
+}
+
+async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState, pause: Duration) {
+    let deadline = Instant::now() + pause;
+    let changes = task.watches().iter().map(|key| {
+        let after = seen.state.modified(key);
+        async move {
+            if replica.wait_for(*key, after, deadline).await.is_err() {
+                // Too many wait already: it is looked again in time.
+                tokio::time::sleep_until(deadline).await;
+            }
+        }
+        .boxed()
+    });
+    let mut waits: Vec<BoxFuture<'_, ()>> = changes.collect();
+    waits.push(tokio::time::sleep_until(deadline).boxed());
+    if task.runs() == Runs::OnLeader {
+        let mut status = replica.subscribe();
+        waits.push(async move { drop(status.wait_for(|status| !status.is_ready_leader()).await) }.boxed());
+    }
+    select_all(waits).await;
+}
+
+/// Proposes what a plan decided. A refusal is an error: it shows in status, and the next look decides anew.
+pub(crate) async fn propose(replica: &Replica, command: Command) -> Result<Outcome, StepError> {
+    let proposed = replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
+    Ok(proposed.outcome.accepted()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_items_are_named_up_to_a_bound() {
+        let mut failures = ItemFailures::default();
+        assert_eq!((failures.check("a", Ok(1)), failures.summary()), (Some(1), None));
+        for (item, error) in [("b", "denied"), ("c", "missing"), ("d", "denied")] {
+            assert_eq!(failures.check::<()>(item, Err(error.into())), None);
+        }
+        assert_eq!(failures.summary().unwrap(), "b, d: denied; c: missing");
+        (0..FAILURES_NAMED_MAX).for_each(|item| failures.add(item, "slow"));
+        assert!(failures.into_result(Step::Acted).unwrap_err().to_string().ends_with("60: slow; and 3 more"));
+    }
+}

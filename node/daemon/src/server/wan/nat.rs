@@ -1,0 +1,59 @@
+//! Addresses of a primary behind NAT. The primary advertises internal addresses, so a secondary records the external ones in its own state.
+
+use carrack_authority::federation::WAN_ADDRESSES_MAX;
+use carrack_base::config::HostPort;
+
+/// Joins address lists in order, without duplicates, up to the number that the state accepts.
+pub(crate) fn merge<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    let mut merged = Vec::new();
+    for address in addresses {
+        if merged.len() < WAN_ADDRESSES_MAX && !merged.contains(address) {
+            merged.push(address.clone());
+        }
+    }
+    merged
+}
+
+/// Combines each host of `hosts` with each port of `ports`. Both lists hold `host:port`.
+pub(crate) fn with_hosts_of(hosts: &[String], ports: &[String]) -> Vec<String> {
+    let parse = |all: &[String]| all.iter().filter_map(|it| it.parse().ok()).collect::<Vec<HostPort>>();
+    let (hosts, ports) = (parse(hosts), parse(ports));
+    let pairs =
+        ports.iter().flat_map(|it| hosts.iter().map(|host| HostPort { host: host.host.clone(), port: it.port }));
+    merge(&pairs.map(|address| address.to_string()).collect::<Vec<_>>())
+}
+
+/// Keeps the `recorded` addresses if the primary was `reached` at an address that it does not advertise. Otherwise its list replaces them.
+pub(super) fn keep_external_addresses(advertised: &mut Vec<String>, reached: &String, recorded: &[String]) {
+    if !advertised.contains(reached) {
+        // Half of the list stays available for the advertised addresses, which a moved primary needs.
+        let external = merge(std::iter::once(reached).chain(recorded.iter().filter(|it| !advertised.contains(it))));
+        let room = WAN_ADDRESSES_MAX.saturating_sub(advertised.len()).max(WAN_ADDRESSES_MAX / 2);
+        *advertised = merge(external.iter().take(room).chain(&*advertised));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(addresses: &[&str]) -> Vec<String> {
+        addresses.iter().map(|address| (*address).to_owned()).collect()
+    }
+
+    #[test]
+    fn external_addresses_are_kept_only_while_the_primary_is_reached_through_one() {
+        let recorded = list(&["nat:1", "nat:2", "inside:1"]);
+        let mut advertised = list(&["inside:1", "inside:2"]);
+        keep_external_addresses(&mut advertised, &"inside:1".into(), &recorded);
+        assert_eq!(advertised, ["inside:1", "inside:2"]);
+        keep_external_addresses(&mut advertised, &"nat:2".into(), &recorded);
+        assert_eq!(advertised, ["nat:2", "nat:1", "inside:1", "inside:2"]);
+    }
+
+    #[test]
+    fn an_external_host_gets_each_advertised_port_once() {
+        let ports = list(&["a:8302", "b:8302", "c:9302"]);
+        assert_eq!(with_hosts_of(&list(&["[::1]:8503"]), &ports), ["[::1]:8302", "[::1]:9302"]);
+    }
+}

@@ -1,0 +1,140 @@
+//! The settings of an auth method of the type `kubernetes`: Consul's, and a few beside them. The reviewer's token is sealed before it is
+//! here.
+
+use std::{collections::BTreeMap, net::Ipv6Addr, time::Duration};
+
+use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_base::keys::sealed_text::SealedText;
+use reqwest::Url;
+use serde::{Deserialize, Serialize};
+
+/// How long one login may wait for Kubernetes, if nothing else is set.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest that can be set: its client has gone then.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
+
+/// The settings, as they are stored: in JSON, by Consul's names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// The API server: a host, host:port or URL. `None`: that of the pod in which the server runs.
+    #[serde(rename = "Host", skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// Its CA, as it was given. `None`: the system's roots; without `host`, the pod's.
+    #[serde(rename = "CACert", skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
+    /// The reviewer's token. `None`: that of a file; without `host`, the pod's.
+    #[serde(rename = "ServiceAccountJWT", skip_serializing_if = "Option::is_none")]
+    pub token: Option<SealedText>,
+    /// A file of each server with the reviewer's token.
+    #[serde(rename = "ServiceAccountJWTFile", skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<String>,
+    /// For whom a login's token must have been signed; empty: for the API server.
+    #[serde(rename = "BoundAudiences", skip_serializing_if = "Vec::is_empty")]
+    pub audiences: Vec<String>,
+    /// Whether an annotation of the account may say which service it is.
+    #[serde(rename = "AllowServiceNameAnnotation", skip_serializing_if = "std::ops::Not::not")]
+    pub allows_annotation: bool,
+    /// Whether each of Kubernetes' namespaces has one here, which its logins lie in.
+    #[serde(rename = "MapNamespaces", skip_serializing_if = "std::ops::Not::not")]
+    pub maps_namespaces: bool,
+    /// What the names of these begin with.
+    #[serde(rename = "ConsulNamespacePrefix", skip_serializing_if = "String::is_empty")]
+    pub namespace_prefix: String,
+    /// Those that have another name here than by the prefix.
+    #[serde(rename = "ConsulNamespaceOverrides", skip_serializing_if = "BTreeMap::is_empty")]
+    pub namespace_overrides: BTreeMap<String, String>,
+    /// In which namespaces of the cluster pods find the server CA.
+    #[serde(rename = "PublishServerCATo", skip_serializing_if = "Vec::is_empty")]
+    pub server_ca_namespaces: Vec<String>,
+    /// How long one login may wait for Kubernetes, in seconds.
+    #[serde(rename = "Timeout", skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<u64>,
+}
+
+impl Settings {
+    /// Reads what is stored.
+    pub fn stored(config: &str) -> Result<Self, String> {
+        serde_json::from_str(config).map_err(|error| format!("the stored settings cannot be read: {error}"))
+    }
+
+    /// The namespace here for one of Kubernetes'.
+    pub fn namespace(&self, theirs: &str) -> String {
+        if !self.maps_namespaces {
+            return DEFAULT_NAMESPACE.into();
+        }
+        match self.namespace_overrides.get(theirs).map(String::as_str) {
+            // As in Consul, an empty override selects the auth method's own namespace.
+            Some("") => DEFAULT_NAMESPACE.into(),
+            Some(name) => name.into(),
+            None => format!("{}{theirs}", self.namespace_prefix),
+        }
+    }
+
+    /// How long one login may wait for Kubernetes.
+    pub fn timeout(&self) -> Duration {
+        self.timeout_seconds.map_or(TIMEOUT, Duration::from_secs)
+    }
+}
+
+/// The URL before every path of an API server that is named by host, host:port or URL.
+pub fn base_url(host: &str) -> Result<String, String> {
+    let text = host.trim();
+    let text = match text {
+        _ if text.contains("://") => text.to_owned(),
+        _ if text.parse::<Ipv6Addr>().is_ok() => format!("https://[{text}]"),
+        _ => format!("https://{text}"),
+    };
+    let url = Url::parse(&text).map_err(|error| format!("it is no host, host:port or URL: {error}"))?;
+    let has_more = !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some();
+    if url.host_str().is_none() || has_more {
+        return Err("it must be a host, host:port or URL such as https://10.0.0.1:6443, and nothing more".into());
+    }
+    Ok(text.trim_end_matches('/').into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_api_server_is_named_by_host_port_or_url() {
+        for (host, url) in [
+            ("10.0.0.1", "https://10.0.0.1"),
+            ("kubernetes.default.svc:443", "https://kubernetes.default.svc:443"),
+            ("fd00::1", "https://[fd00::1]"),
+            ("[fd00::1]:6443", "https://[fd00::1]:6443"),
+            (" https://k8s.example:6443/\n", "https://k8s.example:6443"),
+            ("https://rancher.example/k8s/clusters/c-1/", "https://rancher.example/k8s/clusters/c-1"),
+        ] {
+            assert_eq!(base_url(host).as_deref(), Ok(url));
+        }
+        for bad in ["", "https://", "https://a:b@k8s", "https://k8s/?x=1", "k8s/#x", "a b", "k8s:port"] {
+            assert!(base_url(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn namespaces_are_mapped_by_their_overrides_then_by_the_prefix() {
+        let overrides =
+            [("kube-system".to_owned(), "platform".to_owned()), ("legacy".to_owned(), String::new())].into();
+        let mapped = Settings {
+            maps_namespaces: true,
+            namespace_prefix: "k8s-".into(),
+            namespace_overrides: overrides,
+            ..Settings::default()
+        };
+        assert_eq!(["shop", "kube-system"].map(|theirs| mapped.namespace(theirs)), ["k8s-shop", "platform"]);
+        assert_eq!(mapped.namespace("legacy"), "default");
+        assert_eq!(Settings::default().namespace("shop"), "default");
+    }
+
+    #[test]
+    fn settings_are_stored_by_consuls_names() {
+        let settings = Settings { host: Some("k8s".into()), allows_annotation: true, ..Settings::default() };
+        let stored = serde_json::to_string(&settings).unwrap();
+        assert_eq!(stored, r#"{"Host":"k8s","AllowServiceNameAnnotation":true}"#);
+        assert_eq!(Settings::stored(&stored), Ok(settings));
+        assert_eq!(Settings::stored("{}"), Ok(Settings::default()));
+    }
+}

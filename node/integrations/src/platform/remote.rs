@@ -1,0 +1,178 @@
+//! A server of a platform: where it is, and whose certificates count there.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::x509::pem;
+use carrack_base::http_proxy::with_environment_proxy;
+use carrack_raft::error_chain::chain_of;
+use reqwest::{Url, redirect::Policy};
+use rustls_pki_types::CertificateDer;
+
+/// The maximum number of redirects that one request follows.
+const REDIRECTS_MAX: usize = 10;
+
+/// A URL, and the CA of its server if the system's are not to count.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Remote {
+    pub url: String,
+    pub ca: Option<String>,
+}
+
+impl Remote {
+    /// What came over plain HTTP from another machine could be anybody's.
+    pub fn check(&self) -> Result<(), String> {
+        let url = Url::parse(&self.url).map_err(|error| format!("the URL is refused: {error}"))?;
+        if url.scheme() != "https" && !is_loopback_http(&url) {
+            return Err("the URL must begin with https://".into());
+        }
+        self.roots().map(drop)
+    }
+
+    fn roots(&self) -> Result<Option<rustls::RootCertStore>, String> {
+        let Some(ca) = &self.ca else { return Ok(None) };
+        let certificates =
+            pem::decode_certificates(ca).map_err(|error| format!("the CA certificate is refused: {error}"))?;
+        let mut roots = rustls::RootCertStore::empty();
+        for certificate in &certificates {
+            let added = roots.add(CertificateDer::from(certificate.as_bytes().to_vec()));
+            added.map_err(|error| format!("the CA certificate is refused: {error}"))?;
+        }
+        Ok(Some(roots))
+    }
+
+    /// A client that keeps its connections, follows no redirect, and gives up on a request after `within`.
+    pub fn client(&self, within: Duration) -> Result<reqwest::Client, String> {
+        self.build_client(within, Policy::none())
+    }
+
+    /// A client for public documents such as key sets. It follows redirects, so it must never send a bearer token.
+    pub fn redirecting_client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
+        self.build_client(timeout, redirect_policy(check_redirect))
+    }
+
+    /// A client for a SPIFFE bundle endpoint with the `https_web` profile.
+    pub fn bundle_client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
+        self.build_client(timeout, bundle_redirects())
+    }
+
+    fn build_client(&self, timeout: Duration, redirects: Policy) -> Result<reqwest::Client, String> {
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let builder =
+            with_environment_proxy(reqwest::Client::builder()).redirect(redirects).referer(false).timeout(timeout);
+        let builder = match self.roots()? {
+            Some(roots) => {
+                let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider));
+                let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+                builder.tls_backend_preconfigured(config.with_root_certificates(roots).with_no_client_auth())
+            }
+            None => {
+                // The system's roots. An error says that it is there already.
+                drop(provider.install_default());
+                builder
+            }
+        };
+        builder.build().map_err(|error| chain_of(&error))
+    }
+}
+
+/// Checks the URL of a SPIFFE bundle endpoint (SPIFFE Federation sections 5.2.1.1 and 5.2.2.1).
+/// Plain HTTP on loopback is allowed unless the endpoint must present an SVID.
+pub fn check_bundle_url(url: &str, requires_svid: bool) -> Result<(), String> {
+    let url = Url::parse(url).map_err(|error| format!("the URL is refused: {error}"))?;
+    if url.scheme() != "https" && (requires_svid || !is_loopback_http(&url)) {
+        Err("the URL must begin with https://".into())
+    } else if has_userinfo(&url) {
+        Err("the URL of a bundle endpoint must not contain a user name or password".into())
+    } else {
+        Ok(())
+    }
+}
+
+/// Follows a redirect only to a valid bundle endpoint URL.
+pub fn bundle_redirects() -> Policy {
+    redirect_policy(|previous, target| {
+        if has_userinfo(target) {
+            return Err("the server redirected to a URL with a user name or password".into());
+        }
+        check_redirect(previous, target)
+    })
+}
+
+fn redirect_policy(check: fn(&[Url], &Url) -> Result<(), String>) -> Policy {
+    Policy::custom(move |attempt| match check(attempt.previous(), attempt.url()) {
+        Ok(()) => attempt.follow(),
+        Err(reason) => attempt.error(reason),
+    })
+}
+
+fn has_userinfo(url: &Url) -> bool {
+    !url.username().is_empty() || url.password().is_some()
+}
+
+fn is_loopback_http(url: &Url) -> bool {
+    url.scheme() == "http" && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
+}
+
+/// `previous` starts with the original URL. Plain HTTP is allowed only while every URL in the chain is HTTP on loopback.
+fn check_redirect(previous: &[Url], target: &Url) -> Result<(), String> {
+    if previous.len() > REDIRECTS_MAX {
+        return Err(format!("the server sent more than {REDIRECTS_MAX} redirects"));
+    }
+    if target.scheme() == "https" || previous.iter().chain([target]).all(is_loopback_http) {
+        Ok(())
+    } else {
+        Err("the server redirected to a URL that does not use HTTPS".into())
+    }
+}
+
+/// Why a request has no answer. The URL is left out: it is said elsewhere, or not for whoever asks.
+pub fn failed(error: reqwest::Error) -> String {
+    chain_of(&error.without_url())
+}
+
+/// The body of an answer, if it is not longer than this.
+pub async fn body_of(mut answer: reqwest::Response, bytes_max: usize) -> Result<Vec<u8>, String> {
+    let mut body = Vec::new();
+    while let Some(part) = answer.chunk().await.map_err(failed)? {
+        body.extend_from_slice(&part);
+        if body.len() > bytes_max {
+            return Err(format!("the answer has more than {bytes_max} bytes"));
+        }
+    }
+    Ok(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bundle_urls_use_https_without_userinfo() {
+        for (url, for_web, for_spiffe) in [
+            ("https://a.example:8443/bundle?a=b", true, true),
+            ("http://localhost/bundle", true, false),
+            ("http://a.example/bundle", false, false),
+            ("https://user@a.example/bundle", false, false),
+            ("https://:password@a.example/bundle", false, false),
+        ] {
+            let accepted = [false, true].map(|requires_svid| check_bundle_url(url, requires_svid).is_ok());
+            assert_eq!(accepted, [for_web, for_spiffe], "{url}");
+        }
+    }
+
+    #[test]
+    fn redirects_never_downgrade_to_http() {
+        for (from, to, is_followed) in [
+            ("https://a.example", "https://b.example", true),
+            ("http://localhost", "https://b.example", true),
+            ("http://localhost", "http://127.0.0.1:8080", true),
+            ("https://a.example", "http://a.example", false),
+            ("https://a.example", "http://127.0.0.1", false),
+            ("https://localhost", "http://localhost", false),
+            ("http://localhost", "http://b.example", false),
+        ] {
+            let result = check_redirect(&[from.parse().unwrap()], &to.parse().unwrap());
+            assert_eq!(result.is_ok(), is_followed, "{from} to {to}");
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! The `builtin` provider: root keys made here and sealed, in the state, to every server and to the operator's recovery recipient.
+//!
+//! A key is open only while one signature is made; it is wiped afterwards, and never in a command, an answer or a log line.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    id::{Revision, Serial},
+    key::{Der, KeyKind, Signer},
+    member::{Addresses, Member},
+    outside::RequestedRoot,
+    root::{Bridge, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey},
+    spiffe::{Name, TrustDomain},
+    state::Cluster,
+    time::Timestamp,
+    x509::{
+        RequestedName,
+        authority::{CertificateAuthority, SignedCertificate},
+        build_csr,
+        certificate::{BridgeProfile, sign_bridge},
+        csr::VerifiedServerCsr,
+        dns_name::DnsName,
+        facts::CertificateFacts,
+        server::{ServerId, ServerProfile, ServerRootProfile, cluster_trust_domain, server, server_root},
+    },
+};
+use carrack_base::keys::{
+    sealing::{Recipient, Sealer},
+    secret::{KeyMaker, SecretKey},
+    serial::random_serial,
+    server_keys::ServerKeys,
+};
+use carrack_raft::ports::Entropy;
+use futures::future::{BoxFuture, FutureExt};
+use uuid::Uuid;
+use zeroize::Zeroizing;
+
+use super::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, SealTo, certificate_error, signing};
+
+/// The provider's name in root records.
+pub const BUILTIN: &str = "builtin";
+
+/// The life of a server CA's root.
+pub const SERVER_ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
+
+/// Makes, seals and uses root keys on the servers themselves.
+pub struct BuiltinProvider {
+    pub(super) maker: Arc<dyn KeyMaker>,
+    sealer: Arc<dyn Sealer>,
+    keys: Arc<ServerKeys>,
+    entropy: Arc<dyn Entropy>,
+}
+
+/// A server certificate to sign.
+#[derive(Debug)]
+pub struct ServerToSign<'a> {
+    /// The request, checked.
+    pub csr: VerifiedServerCsr,
+    /// The datacenter.
+    pub cluster: &'a Cluster,
+    /// The server, as it is recorded.
+    pub member: &'a Member,
+    /// The time now.
+    pub now: Timestamp,
+    /// How long it lives.
+    pub ttl: Duration,
+    /// Its serial.
+    pub serial: Serial,
+}
+
+impl BuiltinProvider {
+    /// The provider on one server's keys.
+    pub fn new(
+        maker: Arc<dyn KeyMaker>,
+        sealer: Arc<dyn Sealer>,
+        keys: Arc<ServerKeys>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Self {
+        Self { maker, sealer, keys, entropy }
+    }
+
+    /// Makes the root of a server CA.
+    pub fn make_server_root(
+        &self,
+        cluster: &Uuid,
+        datacenter: &Name,
+        now: Timestamp,
+        seal_to: &SealTo,
+    ) -> Result<NewRoot, ProviderError> {
+        let key = self.maker.make(KeyKind::EcP256)?;
+        let signer = self.maker.signer(&key)?;
+        let profile = ServerRootProfile { cluster, datacenter, serial: self.serial(), now, ttl: SERVER_ROOT_TTL };
+        let signed = server_root(&*signer, &profile).map_err(certificate_error)?;
+        self.new_root(&key, &*signer, signed, seal_to)
+    }
+
+    /// Makes the next root of a server CA. Behind it comes a certificate of it that the former root has signed, and that root: who knows
+    /// the former one alone, or has only its digest, finds the way.
+    pub fn make_next_server_root(
+        &self,
+        cluster: &Uuid,
+        datacenter: &Name,
+        now: Timestamp,
+        seal_to: &SealTo,
+        former: &Root,
+    ) -> Result<NewRoot, ProviderError> {
+        let mut root = self.make_server_root(cluster, datacenter, now, seal_to)?;
+        let new_root = CertificateFacts::read(root.certificate.as_bytes()).map_err(certificate_error)?;
+        let trust_domain = &cluster_trust_domain(cluster);
+        let profile = BridgeProfile { new_root: &new_root, trust_domain, serial: self.serial(), now };
+        let bridge = sign_bridge(&self.open(former)?, &profile).map_err(certificate_error)?;
+        let behind = [bridge.der, former.made.certificate.clone()].into_iter().chain(former.made.chain.iter().cloned());
+        root.chain = behind.take(ROOT_CHAIN_MAX).collect();
+        Ok(root)
+    }
+
+    /// Signs a server certificate under a root of the server CA.
+    pub fn sign_server(&self, root: &Root, wanted: &ServerToSign<'_>) -> Result<SignedCertificate, ProviderError> {
+        let authority = self.open(root)?;
+        let (cluster, member) = (wanted.cluster, wanted.member);
+        let id = ServerId { cluster: cluster.id, datacenter: cluster.datacenter.clone(), node: member.node };
+        let (dns_names, ip_addresses) = names_of(cluster, member);
+        let profile = ServerProfile {
+            csr: &wanted.csr,
+            id: &id,
+            dns_names: &dns_names,
+            ip_addresses: &ip_addresses,
+            serial: wanted.serial,
+            now: wanted.now,
+            ttl: wanted.ttl,
+        };
+        server(&authority, &profile).map_err(certificate_error)
+    }
+
+    /// What is sealed, for other servers.
+    pub fn reseal(&self, sealed: &SealedKey, seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
+        self.seal_bytes(&self.open_bytes(sealed)?, seal_to)
+    }
+
+    /// Seals bytes that each of the servers needs.
+    pub(crate) fn seal_bytes(&self, bytes: &[u8], seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
+        let texts = seal_to.slots.iter().map(|(_, recipient)| recipient).chain(&seal_to.recovery);
+        let recipients = texts.map(|text| text.parse::<Recipient>()).collect::<Result<Vec<_>, _>>();
+        let recipients = recipients.map_err(ProviderError::Seal)?;
+        let ciphertext = self.sealer.seal(bytes, &recipients).map_err(ProviderError::Seal)?;
+        let (slots, recovery) = (seal_to.slots.clone(), seal_to.recovery.clone());
+        Ok(SealedKey { ciphertext: Der::from(ciphertext), slots, recovery })
+    }
+
+    /// Opens what is sealed to this server.
+    pub(crate) fn open_bytes(&self, sealed: &SealedKey) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
+        let identity = self.keys.sealing()?;
+        self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity).map_err(ProviderError::Open)
+    }
+
+    pub(super) fn new_root(
+        &self,
+        key: &SecretKey,
+        signer: &dyn Signer,
+        signed: SignedCertificate,
+        seal_to: &SealTo,
+    ) -> Result<NewRoot, ProviderError> {
+        Ok(NewRoot {
+            id: signed.facts.key_id.unwrap_or(signer.public_key().id),
+            provider: BUILTIN.into(),
+            certificate: signed.der,
+            chain: Vec::new(),
+            key_kind: signer.public_key().kind,
+            not_before: signed.facts.not_before,
+            not_after: signed.facts.not_after,
+            sealed_key: Some(self.seal(key, seal_to)?),
+        })
+    }
+
+    pub(super) fn seal(&self, key: &SecretKey, seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
+        self.seal_bytes(key.to_pem().as_bytes(), seal_to)
+    }
+
+    fn unseal(&self, root: &Root) -> Result<SecretKey, ProviderError> {
+        let id = root.made.id;
+        let sealed = root.made.sealed_key.as_ref().ok_or(ProviderError::NoSealedKey(id))?;
+        let identity = self.keys.sealing()?;
+        let opened = self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity);
+        let pem = opened.map_err(|source| ProviderError::Unseal { root: id, source })?;
+        self.import_key(&pem)
+    }
+
+    fn import_key(&self, pem: &[u8]) -> Result<SecretKey, ProviderError> {
+        Ok(self.maker.import(std::str::from_utf8(pem).unwrap_or_default())?)
+    }
+
+    fn open(&self, root: &Root) -> Result<CertificateAuthority, ProviderError> {
+        let signer = self.maker.signer(&self.unseal(root)?)?;
+        signing::authority(root, signer)
+    }
+
+    pub(super) fn serial(&self) -> Serial {
+        random_serial(&*self.entropy)
+    }
+}
+
+impl CaProvider for BuiltinProvider {
+    fn name(&self) -> &str {
+        BUILTIN
+    }
+
+    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+        async move {
+            let key = self.maker.make(request.key_kind)?;
+            let signer = self.maker.signer(&key)?;
+            let signed = signing::self_signed(&*signer, self.serial(), &request)?;
+            self.new_root(&key, &*signer, signed, &request.seal_to)
+        }
+        .boxed()
+    }
+
+    fn sign_issuer<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: IssuerToSign,
+    ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
+        async move { signing::issuer(&self.open(root)?, &wanted) }.boxed()
+    }
+
+    fn can_cross_sign(&self) -> bool {
+        true
+    }
+
+    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+        async move { signing::bridge(&self.open(root)?, root, &wanted) }.boxed()
+    }
+
+    fn request_root(&self, request: RootRequest) -> BoxFuture<'_, Result<RequestedRoot, ProviderError>> {
+        async move {
+            let key = self.maker.make(request.key_kind)?;
+            let signer = self.maker.signer(&key)?;
+            let csr = build_csr(&*signer, &RequestedName::Root(&request.trust_domain)).map_err(certificate_error)?;
+            Ok(RequestedRoot {
+                key: signer.public_key().id,
+                provider: BUILTIN.into(),
+                key_kind: request.key_kind,
+                csr,
+                sealed_key: Some(self.seal(&key, &request.seal_to)?),
+                requested_at: request.now,
+                created: Revision::default(),
+                modified: Revision::default(),
+            })
+        }
+        .boxed()
+    }
+
+    fn certify_root<'a>(
+        &'a self,
+        requested: &'a RequestedRoot,
+        pem: &'a str,
+        request: RootRequest,
+        without_cross_signing: bool,
+    ) -> BoxFuture<'a, Result<NewRoot, ProviderError>> {
+        async move {
+            let sealed = requested.sealed_key.as_ref().ok_or(ProviderError::NoSealedKey(requested.key))?;
+            let key = self.import_key(&self.open_bytes(sealed)?)?;
+            let signer = self.maker.signer(&key)?;
+            let (root, chain) = signing::certified(&signer, self.serial(), pem, &request, without_cross_signing)?;
+            Ok(NewRoot { chain, ..self.new_root(&key, &*signer, root, &request.seal_to)? })
+        }
+        .boxed()
+    }
+
+    fn requests_bridges(&self) -> bool {
+        true
+    }
+
+    fn request_bridge<'a>(
+        &'a self,
+        root: &'a Root,
+        trust_domain: &'a TrustDomain,
+    ) -> BoxFuture<'a, Result<Option<Der>, ProviderError>> {
+        async move { signing::bridge_request(root, trust_domain, &*self.maker.signer(&self.unseal(root)?)?).map(Some) }
+            .boxed()
+    }
+}
+
+/// Under which names clients reach a server: its own, its datacenter's, loopback, and the hosts of its addresses.
+fn names_of(cluster: &Cluster, member: &Member) -> (Vec<DnsName>, Vec<IpAddr>) {
+    let mut dns = vec![
+        "localhost".to_owned(),
+        member.name.to_string(),
+        format!("{}.server.{}.{}", member.name, cluster.datacenter, cluster.trust_domain),
+        format!("server.{}.{}", cluster.datacenter, cluster.trust_domain),
+    ];
+    let mut addresses = vec![IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])];
+    let Addresses { raft, grpc, wan } = &member.addresses;
+    for address in [raft, grpc].into_iter().chain(wan) {
+        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
+        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(address) => addresses.push(address),
+            Err(_) => dns.push(host.to_owned()),
+        }
+    }
+    // A node name may have characters that a DNS name cannot: such a server is reached by its address.
+    let mut dns: Vec<DnsName> = dns.iter().filter_map(|name| name.to_ascii_lowercase().parse().ok()).collect();
+    dns.sort();
+    dns.dedup();
+    addresses.sort();
+    addresses.dedup();
+    (dns, addresses)
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::id::{FeatureLevel, NodeId, Revision, StoreId};
+
+    use super::*;
+
+    #[test]
+    fn a_server_certificate_names_the_host_of_every_address_that_is_told() {
+        let supports = FeatureLevel::SUPPORTED;
+        let cluster = Cluster {
+            id: Uuid::nil(),
+            datacenter: Name::parse("datacenter", "dc1").unwrap(),
+            trust_domain: "example.org".parse().unwrap(),
+            recovery: None,
+            feature_level: supports,
+            is_halted: false,
+        };
+        let told = |wan: Option<&str>| Member {
+            node: NodeId(1),
+            name: Name::parse("node name", "a").unwrap(),
+            store: StoreId([0; 16]),
+            addresses: Addresses {
+                raft: "10.0.0.1:8300".into(),
+                grpc: "a.internal:8503".into(),
+                wan: wan.map(Into::into),
+            },
+            sealing_recipient: String::new(),
+            supports,
+            certificate: None,
+            former_key: None,
+            request: None,
+            is_leaving: false,
+            admitted_at: Timestamp::EPOCH,
+            created: Revision::default(),
+            modified: Revision::default(),
+        };
+        let (dns, ips) = names_of(&cluster, &told(None));
+        let own = ["a", "a.internal", "a.server.dc1.example.org", "localhost", "server.dc1.example.org"];
+        assert_eq!(dns.iter().map(ToString::to_string).collect::<Vec<_>>(), own);
+        assert_eq!(ips.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.0.0.1", "127.0.0.1", "::1"]);
+
+        let (named, _) = names_of(&cluster, &told(Some("wan.example.org:443")));
+        assert_eq!((named.len(), named.last().map(ToString::to_string)), (6, Some("wan.example.org".into())));
+        let (_, numbered) = names_of(&cluster, &told(Some("[2001:db8::1]:8302")));
+        assert!(numbered.contains(&"2001:db8::1".parse().unwrap()), "{numbered:?}");
+    }
+}

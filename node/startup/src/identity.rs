@@ -1,0 +1,180 @@
+//! Who a starting server is: its data directory knows, or it creates a datacenter, or joins one.
+
+use carrack_authority::{State, federation::Datacenter, id::StoreId, spiffe::TrustDomain};
+use carrack_base::{
+    config::{Config, configured_first},
+    data_directory::{Contents, DataDirectory, NodeIdentity},
+};
+use carrack_daemon::server::{
+    begin::FIRST_NODE,
+    federation_token::FederationTokenText,
+    join::{JoinError, Joiner, join},
+    join_primary::{JoinPrimaryError, PrimaryContact},
+    join_token::JoinTokenText,
+    token_text::{BadToken, TOKEN_TEXT_BYTES_MAX},
+};
+use uuid::{Builder, Uuid};
+
+use super::{
+    other_servers,
+    start::{Parts, Start},
+    start_error::StartError,
+};
+
+impl Parts {
+    /// Who this server is: as its data directory says, or as it begins or joins a datacenter now.
+    pub(super) async fn identity(&self, data: &DataDirectory, start: Start) -> Result<NodeIdentity, StartError> {
+        match (data.contents()?, start) {
+            (Contents::Initialised(_), Start::Again | Start::Restored) => Ok(data.server()?),
+            (Contents::Initialised(identity), Start::Bootstrap | Start::BootstrapSecondary(_)) => {
+                Err(self.has_server(&identity, "--bootstrap"))
+            }
+            (Contents::Initialised(identity), Start::Join(_)) => Err(self.has_server(&identity, "--join")),
+            // Fails with the reason: the directory is empty or half made.
+            (_, Start::Again | Start::Restored) => Ok(data.server()?),
+            (contents, Start::Bootstrap) => {
+                if contents == Contents::Empty {
+                    other_servers::rule_out_datacenter(&self.config, &self.ports.network, &self.tls_clock()).await?;
+                }
+                // An earlier attempt to begin as a secondary may have left one.
+                self.keys.forget_federation_token().map_err(|error| StartError::Own(error.into()))?;
+                self.new_datacenter(data, None)
+            }
+            (_, Start::BootstrapSecondary(token)) => {
+                self.check_federation_token(&token)?;
+                let token = self.with_configured_addresses(token);
+                self.primary_contact(token.clone()).welcome().await?;
+                let kept = self.keys.keep_federation_token(&token.expose_text());
+                kept.map_err(|error| StartError::Own(error.into()))?;
+                self.new_datacenter(data, Some(&token.trust_domain))
+            }
+            (_, Start::Join(mut token)) => {
+                token.addresses = configured_first(&self.config.server_addresses, &token.addresses);
+                self.join(data, &token).await
+            }
+        }
+    }
+
+    fn check_federation_token(&self, token: &FederationTokenText) -> Result<(), JoinPrimaryError> {
+        let Config { datacenter, trust_domain, listen, .. } = &self.config;
+        if token.datacenter != *datacenter {
+            let (token, datacenter) = (token.datacenter.clone(), datacenter.clone());
+            return Err(JoinPrimaryError::OtherDatacenter { token, datacenter });
+        }
+        if let Some(configured) = trust_domain.as_ref().filter(|configured| **configured != token.trust_domain) {
+            let (primary, configured) = (token.trust_domain.clone(), configured.clone());
+            return Err(JoinPrimaryError::OtherTrustDomain { primary, configured });
+        }
+        if listen.wan.is_none() {
+            return Err(JoinPrimaryError::NoWan);
+        }
+        Ok(())
+    }
+
+    /// Adds `server_address` to the token's addresses. The token is stored until the primary has admitted this datacenter, so it must
+    /// stay within the size limit.
+    fn with_configured_addresses(&self, mut token: FederationTokenText) -> FederationTokenText {
+        token.addresses = configured_first(&self.config.server_addresses, &token.addresses);
+        while token.addresses.len() > 1 && token.expose_text().len() > TOKEN_TEXT_BYTES_MAX {
+            token.addresses.pop();
+        }
+        token
+    }
+
+    /// Applies `server_address` to a join that an earlier start left unfinished.
+    pub(super) fn update_stored_federation_token(&self) -> Result<(), StartError> {
+        let Some(stored) = self.stored_federation_token()? else { return Ok(()) };
+        let token = self.with_configured_addresses(stored.clone());
+        if token == stored {
+            return Ok(());
+        }
+        self.keys.keep_federation_token(&token.expose_text()).map_err(|error| StartError::Own(error.into()))
+    }
+
+    fn stored_federation_token(&self) -> Result<Option<FederationTokenText>, StartError> {
+        let text = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))?;
+        text.map(|text| text.parse().map_err(|error: BadToken| StartError::Own(error.into()))).transpose()
+    }
+
+    fn primary_contact(&self, token: FederationTokenText) -> PrimaryContact {
+        PrimaryContact { token, network: self.ports.network.clone(), clock: self.tls_clock() }
+    }
+
+    /// The primary, while it has not admitted this server's datacenter. Each start asks it again: until the datacenter begins, only the token is
+    /// stored.
+    pub(super) async fn primary(&self, state: &State) -> Result<Option<Datacenter>, StartError> {
+        if state.cluster().is_some() {
+            return Ok(None);
+        }
+        let Some(token) = self.stored_federation_token()? else { return Ok(None) };
+        Ok(Some(self.primary_contact(token).welcome().await?))
+    }
+
+    fn new_datacenter(&self, data: &DataDirectory, primary: Option<&TrustDomain>) -> Result<NodeIdentity, StartError> {
+        if self.config.recovery.is_none() {
+            return Err(StartError::NoRecoveryChoice);
+        }
+        let cluster = self.random_uuid();
+        let trust_domain = match primary.or(self.config.trust_domain.as_ref()) {
+            Some(trust_domain) => trust_domain.clone(),
+            None => format!("{cluster}.carrack").parse().expect("a UUID in lower case and a suffix are a trust domain"),
+        };
+        if primary.is_none() {
+            data.write_bootstrap_secret(&self.random_uuid())?;
+        }
+        Ok(NodeIdentity {
+            cluster,
+            datacenter: self.config.datacenter.clone(),
+            trust_domain,
+            node: FIRST_NODE,
+            name: self.config.node_name.clone(),
+            store: data.new_store(|| self.random_store())?,
+        })
+    }
+
+    async fn join(&self, data: &DataDirectory, token: &JoinTokenText) -> Result<NodeIdentity, StartError> {
+        let (name, datacenter) = (&self.config.node_name, &self.config.datacenter);
+        if token.node_name != *name || token.datacenter != *datacenter {
+            return Err(StartError::Join(JoinError::OtherServer {
+                token: token.node_name.clone(),
+                token_datacenter: token.datacenter.clone(),
+                name: name.clone(),
+                datacenter: datacenter.clone(),
+            }));
+        }
+        let store = data.new_store(|| self.random_store())?;
+        let clock = self.tls_clock();
+        let joiner = Joiner { addresses: self.addresses(), store, supports: self.ports.supports };
+        Ok(join(token, &joiner, &self.keys, &self.ports.network, &clock).await?)
+    }
+
+    pub(super) fn check_identity(&self, identity: &NodeIdentity) -> Result<(), StartError> {
+        for (key, configured, found) in [
+            ("node_name", &self.config.node_name, &identity.name),
+            ("datacenter", &self.config.datacenter, &identity.datacenter),
+        ] {
+            if configured != found {
+                let (configured, found) = (configured.to_string(), found.to_string());
+                return Err(StartError::OtherServer { key, configured, found });
+            }
+        }
+        Ok(())
+    }
+
+    fn has_server(&self, identity: &NodeIdentity, flag: &'static str) -> StartError {
+        let (name, datacenter) = (identity.name.to_string(), identity.datacenter.to_string());
+        StartError::HasServer { path: self.config.data_dir.clone(), name, datacenter, flag }
+    }
+
+    fn random_uuid(&self) -> Uuid {
+        let mut bytes = [0; 16];
+        self.ports.entropy.fill(&mut bytes);
+        Builder::from_random_bytes(bytes).into_uuid()
+    }
+
+    fn random_store(&self) -> StoreId {
+        let mut bytes = [0; 16];
+        self.ports.entropy.fill(&mut bytes);
+        StoreId(bytes)
+    }
+}

@@ -1,0 +1,55 @@
+//! A server that restarts without an advertised address continues with the one that its datacenter has recorded.
+
+use carrack_authority::{Command, member::Addresses};
+use carrack_base::{
+    config::{Advertise, HostPort},
+    data_directory::NodeIdentity,
+    log,
+};
+use carrack_raft::Replica;
+
+use super::start_error::StartError;
+
+/// Replaces each unspecified host in `advertise` with the recorded one.
+pub(super) fn complete(advertise: &mut Advertise, me: &NodeIdentity, replica: &Replica) -> Result<(), StartError> {
+    let Advertise { raft, grpc, wan } = advertise;
+    if ![&*raft, &*grpc].into_iter().chain(&*wan).any(HostPort::is_unspecified) {
+        return Ok(());
+    }
+    let recorded = recorded(me, replica).ok_or(StartError::NoRecordedAddress)?;
+    adopt("advertise.raft", raft, &recorded.raft)?;
+    adopt("advertise.grpc", grpc, &recorded.grpc)?;
+    match (wan, &recorded.wan) {
+        (Some(wan), Some(recorded)) => adopt("advertise.wan", wan, recorded)?,
+        // The WAN listener was off until now.
+        (Some(wan), None) if wan.is_unspecified() => wan.host.clone_from(&raft.host),
+        _ => {}
+    }
+    log::info!(%raft, %grpc, "advertising the recorded addresses; set --advertise-address if this server has moved");
+    Ok(())
+}
+
+/// After a crash, the newest addresses may be in the log and not yet in the state.
+fn recorded(me: &NodeIdentity, replica: &Replica) -> Option<Addresses> {
+    let logged = replica.unapplied().into_iter().rev().find_map(|command| match command {
+        Command::AnnounceServer { node, addresses, .. } if node == me.node => Some(addresses),
+        Command::AdmitServer(admitted) if admitted.store == me.store => Some(admitted.addresses),
+        Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. }
+            if bootstrap.member.node == me.node =>
+        {
+            Some(bootstrap.member.addresses)
+        }
+        _ => None,
+    });
+    logged.or_else(|| replica.state().state.member(me.node).map(|member| member.addresses.clone()))
+}
+
+fn adopt(key: &'static str, address: &mut HostPort, recorded: &str) -> Result<(), StartError> {
+    if address.is_unspecified() {
+        // A different port is either a NAT mapping or an outdated listener. Only the operator knows which.
+        let usable = recorded.parse().ok().filter(|recorded: &HostPort| recorded.port == address.port);
+        *address =
+            usable.ok_or_else(|| StartError::OtherPort { key, recorded: recorded.into(), port: address.port })?;
+    }
+    Ok(())
+}

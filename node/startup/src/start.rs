@@ -1,0 +1,356 @@
+//! From a configuration and a data directory to a running server.
+
+use std::sync::{Arc, Mutex, atomic::AtomicBool};
+
+use carrack_api::wan::{WanParts, WanService};
+use carrack_authority::{
+    intention::{Action, DefaultPolicy},
+    member::Addresses,
+};
+use carrack_base::{
+    config::Config,
+    data_directory::{Contents, DataDirectory, NodeIdentity},
+    keys::{pool::SigningPool, server_keys::ServerKeys},
+    telemetry::{metrics::Metrics, traffic::Traffic},
+    tls::clock::TlsClock,
+};
+use carrack_daemon::server::{
+    agents::ToldToAll,
+    begin::FIRST_NODE,
+    context::{Context, ServerIdentityInfo},
+    datacenters::WanCalls,
+    desk::{IssuingDesk, svid::SvidDesk},
+    federation_token::FederationTokenText,
+    halt_seen::HaltSeen,
+    join_token::JoinTokenText,
+    jwt_keys::JwtKeys,
+    linkerd::Linkerd,
+    overdue_agents::OverdueAgents,
+    own_leaf::OwnLeaf,
+    ports::ServerPorts,
+    search::Search,
+    silence::Silence,
+    task::Troubles,
+    topics::Topics,
+    transport::Transport,
+    wan::{ProviderSigner, ReplicaLog, ToPrimary, WanChannels},
+};
+use carrack_federation::secondary::SecondaryStatus;
+use carrack_integrations::{
+    platform::kubernetes::{
+        Kubernetes, Pod,
+        mesh::{Mesh, Meshes},
+    },
+    provider::{BuiltinProvider, Providers, outside::OutsidePorts},
+};
+use carrack_raft::{Replica, ReplicaOptions, ReplicaPorts, Tuning, ports::Answers};
+use futures::future::FutureExt;
+use tokio::sync::watch;
+
+use super::{
+    late_clock::LateClock,
+    listeners::Bound,
+    other_servers, recorded_addresses,
+    server::{Server, Stop, Tasks},
+    start_error::StartError,
+    tasks::{Reports, start_streams},
+};
+
+/// How a server starts.
+#[derive(Debug)]
+pub enum Start {
+    /// It creates a datacenter.
+    Bootstrap,
+    /// It creates a datacenter as a secondary of the primary that made the token.
+    BootstrapSecondary(FederationTokenText),
+    /// It joins the datacenter that made the token.
+    Join(JoinTokenText),
+    /// It continues with its data directory.
+    Again,
+    /// It continues with a copy of its data directory, as every server of the datacenter does.
+    Restored,
+}
+
+pub(super) async fn start(config: Config, start: Start, ports: ServerPorts) -> Result<Server, StartError> {
+    let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));
+    let store = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
+    let keys = ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone());
+    let is_restored = matches!(start, Start::Restored);
+    let parts = Parts { config, ports, keys: Arc::new(keys), is_restored };
+    let identity = parts.identity(&data, start).await?;
+    parts.check_identity(&identity)?;
+    parts.run(data, identity).await
+}
+
+/// What a server is put together from.
+pub(super) struct Parts {
+    pub(super) config: Config,
+    pub(super) ports: ServerPorts,
+    pub(super) keys: Arc<ServerKeys>,
+    /// Whether every server of the datacenter was restored from a copy.
+    is_restored: bool,
+}
+
+/// What is there once the log is open.
+pub(super) struct Opened {
+    pub(super) identity: NodeIdentity,
+    pub(super) transport: Arc<Transport>,
+    pub(super) clock: LateClock,
+    data: Arc<DataDirectory>,
+    metrics: Arc<Metrics>,
+    replica: Replica,
+}
+
+/// What tasks report to the server's edges while it runs.
+struct Reported {
+    secondary: watch::Receiver<Option<SecondaryStatus>>,
+    told: watch::Receiver<Arc<ToldToAll>>,
+    stopped: watch::Receiver<bool>,
+}
+
+impl Parts {
+    pub(super) fn tls_clock(&self) -> TlsClock {
+        let wall_clock = self.ports.wall_clock.clone();
+        TlsClock::new(move || wall_clock.now())
+    }
+
+    /// Listens, opens the log, serves, and starts the tasks, in this order: a port that is taken leaves the data directory as it is.
+    async fn run(mut self, data: Arc<DataDirectory>, identity: NodeIdentity) -> Result<Server, StartError> {
+        let bound = Bound::bind(&*self.ports.network, &self.config.listen, self.ports.open_files).await?;
+        let is_first = data.contents()? != Contents::Initialised(Box::new(identity.clone()));
+        let opened = self.open(identity, data.clone(), is_first).await?;
+        recorded_addresses::complete(&mut self.config.advertise, &opened.identity, &opened.replica)?;
+        self.update_stored_federation_token()?;
+        let primary = self.primary(&opened.replica.state().state).await?;
+
+        let stop = Stop { all_but_raft: watch::Sender::new(false), raft_port: watch::Sender::new(false) };
+        let ((secondary, seen), (told, to_all)) = (watch::channel(None), watch::channel(Arc::default()));
+        let reported = Reported { secondary: seen, told: to_all, stopped: stop.all_but_raft.subscribe() };
+        let search = Arc::new(self.search(&opened));
+        let channels = self.wan_channels(&opened, &search);
+        let context = self.context(&opened, reported, search, &channels);
+        context.replica.know_agents(context.agents.clone());
+
+        let mut tasks = Tasks::default();
+        let log = self.log(&context);
+        let wan = self.wan_service(&context, &log);
+        bound.serve(&context, &opened.transport, &opened.clock.tls(), wan, &stop, &mut tasks);
+        if context.identity.node == FIRST_NODE && !context.replica.is_initialized().await? {
+            context.replica.initialize(&self.config.advertise.raft.to_string()).await?;
+        }
+        self.start_reconcilers(&opened, &context, primary, &mut tasks)?;
+        start_streams(&context, (log, channels), Reports { secondary, told }, is_first, &mut tasks);
+        Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
+    }
+
+    /// Opens the log and the state, with this server's certificate on the connections to the others.
+    async fn open(
+        &self,
+        identity: NodeIdentity,
+        data: Arc<DataDirectory>,
+        is_first: bool,
+    ) -> Result<Opened, StartError> {
+        let credential = self.keys.server().map_err(|error| StartError::Own(error.into()))?;
+        let taps = self.ports.taps.clone();
+        let transport = Transport::new(identity.clone(), credential.as_ref(), data.clone(), taps);
+        let transport = Arc::new(transport.map_err(StartError::Own)?);
+        let metrics = Arc::new(Metrics::new());
+        let clock = LateClock::new(self.ports.wall_clock.clone());
+        let replica = self.open_replica(is_first, &data, &identity, &transport, &metrics, &clock.tls()).await?;
+        clock.follow(replica.clone());
+        data.write_identity(&identity)?;
+        transport.follow(&replica.state().state).map_err(StartError::Own)?;
+        Ok(Opened { identity, transport, clock, data, metrics, replica })
+    }
+
+    /// Connections to the servers of other datacenters.
+    fn wan_channels(&self, opened: &Opened, search: &Arc<Search>) -> Arc<WanChannels> {
+        let Opened { transport, clock, metrics, .. } = opened;
+        let dialer = transport.wan_dialer(self.ports.network.clone(), &clock.tls(), metrics);
+        Arc::new(WanChannels::new(dialer, search.clone()))
+    }
+
+    /// The log, as the federation reads and writes it.
+    fn log(&self, context: &Context) -> Arc<ReplicaLog> {
+        let workers = self.ports.workers.clone();
+        Arc::new(ReplicaLog::new(context.replica.clone(), context.presence.clone(), workers))
+    }
+
+    /// What this server answers to other datacenters.
+    fn wan_service(&self, context: &Context, log: &Arc<ReplicaLog>) -> WanService {
+        let (providers, replica) = (context.providers.clone(), context.replica.clone());
+        let signer = ProviderSigner { providers, replica, entropy: self.ports.entropy.clone() };
+        let (signer, stopped) = (Arc::new(signer), context.stopped.clone());
+        WanService::new(WanParts { log: log.clone(), signer, shares: Arc::default(), stopped })
+    }
+
+    async fn open_replica(
+        &self,
+        may_create: bool,
+        data: &DataDirectory,
+        identity: &NodeIdentity,
+        transport: &Arc<Transport>,
+        metrics: &Arc<Metrics>,
+        clock: &TlsClock,
+    ) -> Result<Replica, StartError> {
+        let is_alone = data.goes_on_alone()?;
+        if is_alone {
+            other_servers::rule_out_survivors(identity, &self.config, &self.ports.network, clock).await?;
+        }
+        let raft = &self.config.raft;
+        let options = ReplicaOptions {
+            node: identity.node,
+            cluster: identity.cluster,
+            store: identity.store,
+            may_create,
+            is_restored: self.is_restored,
+            supports: self.ports.supports,
+            tuning: Tuning {
+                heartbeat: raft.heartbeat_interval,
+                election_min: raft.election_timeout_min,
+                election_max: raft.election_timeout_max,
+                entries_per_snapshot: raft.snapshot_threshold,
+                entries_kept: raft.trailing_logs,
+                ..Tuning::default()
+            },
+        };
+        let ports = ReplicaPorts {
+            engine: data.log(),
+            files: data.snapshots()?,
+            workers: self.ports.workers.clone(),
+            dialer: Arc::new(transport.dialer(self.ports.network.clone(), clock, metrics)),
+            directory: transport.peers.clone(),
+            wall_clock: self.ports.wall_clock.clone(),
+            entropy: self.ports.entropy.clone(),
+            fatal: self.ports.fatal.clone(),
+            observer: self.ports.observer.clone(),
+            survivor: is_alone.then(|| self.answers()),
+        };
+        Ok(Replica::open(options, ports).await?)
+    }
+
+    /// Finds out whether anything listens at an address.
+    fn answers(&self) -> Answers {
+        let network = self.ports.network.clone();
+        Arc::new(move |address| {
+            let connected = network.connect(address);
+            async move { connected.await.is_ok() }.boxed()
+        })
+    }
+
+    /// What the server's edges share.
+    fn context(
+        &self,
+        opened: &Opened,
+        reported: Reported,
+        search: Arc<Search>,
+        channels: &Arc<WanChannels>,
+    ) -> Arc<Context> {
+        let Opened { identity, metrics, .. } = opened;
+        let (replica, data) = (opened.replica.clone(), opened.data.clone());
+        let Reported { secondary, told, stopped } = reported;
+        let desk = IssuingDesk::new(
+            identity.node,
+            replica.clone(),
+            SigningPool::new(self.ports.executor.clone()),
+            self.ports.entropy.clone(),
+            metrics.clone(),
+            self.config.acl.token_staleness_max,
+            self.config.halt_staleness_max,
+        );
+        let topics = Arc::new(Topics::new(replica.clone(), self.config.acl.token_staleness_max));
+        let builtin = self.builtin();
+        let (entropy, api_servers) = (self.ports.entropy.clone(), self.ports.api_servers.clone());
+        let kubernetes =
+            Kubernetes::new(self.keys.clone(), entropy, Pod::of_process(), api_servers).with_meshes(Meshes {
+                linkerd: self
+                    .config
+                    .listen
+                    .linkerd
+                    .map(|_| Arc::new(Mesh::linkerd(self.config.linkerd.auth_method.clone()))),
+                istio: self.config.listen.istio.map(|_| Arc::new(Mesh::istio(self.config.istio_auth_method.clone()))),
+            });
+        Arc::new(Context {
+            replica,
+            entropy: self.ports.entropy.clone(),
+            key_maker: self.ports.key_maker.clone(),
+            providers: Providers::new(builtin.clone(), &self.ports.providers, self.outside_ports()),
+            builtin,
+            kubernetes: Arc::new(kubernetes),
+            linkerd: self.config.listen.linkerd.map(|_| Arc::new(Linkerd::new(self.config.linkerd.clone()))),
+            metrics: metrics.clone(),
+            desk: Arc::new(desk),
+            svids: self.svids(opened, channels),
+            bundle_troubles: Arc::default(),
+            bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(OwnLeaf::of_server())),
+            refresh_hint: self.config.bundle.refresh_hint,
+            polled_refresh_hint: self.config.polled_refresh_hint(),
+            traffic: Traffic::default(),
+            identity: ServerIdentityInfo {
+                cluster: identity.cluster,
+                datacenter: identity.datacenter.clone(),
+                trust_domain: identity.trust_domain.clone(),
+                node: identity.node,
+                name: identity.name.clone(),
+            },
+            troubles: Troubles::default(),
+            others: Arc::new(WanCalls { replica: opened.replica.clone(), channels: channels.clone() }),
+            search,
+            secondary,
+            told,
+            topics,
+            agents: Arc::default(),
+            stopped,
+            token_staleness_max: self.config.acl.token_staleness_max,
+            halt_staleness_max: self.config.halt_staleness_max,
+            http_names: self.config.listen.http_names.clone(),
+            // ACLs deny what no rule names.
+            default_policy: self
+                .config
+                .default_intention_policy
+                .map_or(DefaultPolicy::Acl(Action::Deny), DefaultPolicy::Intentions),
+            data,
+            presence: Arc::default(),
+            silence: Silence::default(),
+            halt_seen: HaltSeen::default(),
+            overdue_agents: OverdueAgents::default(),
+            has_caught_up: AtomicBool::new(false),
+        })
+    }
+
+    /// Where JWT-SVIDs are signed.
+    fn svids(&self, opened: &Opened, channels: &Arc<WanChannels>) -> SvidDesk {
+        let own = (opened.identity.datacenter.clone(), opened.identity.node);
+        let (replica, primary) = (opened.replica.clone(), Arc::new(ToPrimary(channels.clone())));
+        let keys = JwtKeys::new(own, self.config.jwt.key_kind, replica, self.keys.clone(), primary);
+        SvidDesk { keys, issuer: self.config.jwt.issuer.clone() }
+    }
+
+    fn search(&self, opened: &Opened) -> Search {
+        let Opened { identity, transport, clock, .. } = opened;
+        Search {
+            own: identity.clone(),
+            addresses: self.addresses(),
+            configured: self.config.server_addresses.iter().map(ToString::to_string).collect(),
+            dialer: transport.any_dialer(self.ports.network.clone(), &clock.tls()),
+            peers: transport.peers.clone(),
+        }
+    }
+
+    fn builtin(&self) -> Arc<BuiltinProvider> {
+        let (ports, keys) = (&self.ports, self.keys.clone());
+        let (maker, sealer, entropy) = (ports.key_maker.clone(), ports.sealer.clone(), ports.entropy.clone());
+        Arc::new(BuiltinProvider::new(maker, sealer, keys, entropy))
+    }
+
+    fn outside_ports(&self) -> OutsidePorts {
+        let (maker, entropy) = (self.ports.key_maker.clone(), self.ports.entropy.clone());
+        OutsidePorts { maker, entropy, workers: self.ports.workers.clone() }
+    }
+
+    pub(super) fn addresses(&self) -> Addresses {
+        let advertise = &self.config.advertise;
+        let wan = advertise.wan.as_ref().map(ToString::to_string);
+        Addresses { raft: advertise.raft.to_string(), grpc: advertise.grpc.to_string(), wan }
+    }
+}

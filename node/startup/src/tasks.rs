@@ -1,0 +1,214 @@
+//! Everything that runs in a server beside its ports. Each task starts here, and ends when the server stops.
+
+use std::sync::{Arc, Mutex};
+
+use carrack_authority::federation::Datacenter;
+use carrack_base::{config::Recovery, tls::clock::TlsClock};
+use carrack_daemon::{
+    leader::{
+        accounts::AccountsTask,
+        compromise::CompromiseTask,
+        federated_bundles::FederatedBundlesTask,
+        initialize::InitializeTask,
+        members::MembersTask,
+        merge_intentions::MergeIntentionsTask,
+        namespaces::NamespacesTask,
+        prune::PruneTask,
+        publish_server_ca::PublishServerCaTask,
+        reviewers::ReviewersTask,
+        rotate::RotateTask,
+        seal::SealTask,
+        server_ca::ServerCaTask,
+        sign::{SERVER_CERTIFICATE_TTL, SignTask},
+        survivor::SurvivorTask,
+        watch_provider::WatchProviderTask,
+    },
+    server::{
+        acknowledge::acknowledge_bundles,
+        agents::{self, ToldToAll},
+        begin::{BeginTask, Beginning},
+        connected::tell_others,
+        context::Context,
+        federation_token::FederationTokenText,
+        join_primary::JoinPrimaryTask,
+        jwt_key_task::JwtKeyTask,
+        leaderless::LeaderlessTask,
+        observe::observe,
+        own_issuer::OwnIssuerTask,
+        own_leaf::OwnLeafTask,
+        own_record::OwnRecordTask,
+        refresh_hint::RefreshHintTask,
+        reports::{self, settings::shared_values},
+        secondary::follow_primary,
+        silence,
+        space::SpaceTask,
+        task::{Task, run},
+        traffic::keep_flows,
+        trust_task::TrustTask,
+        wan::{ReplicaLog, ToPrimary, WanChannels},
+    },
+};
+use carrack_federation::secondary::SecondaryStatus;
+use tokio::sync::watch;
+
+use super::{
+    server::Tasks,
+    start::{Opened, Parts},
+    start_error::StartError,
+};
+
+/// Where tasks put what the server's edges read.
+pub(super) struct Reports {
+    pub(super) secondary: watch::Sender<Option<SecondaryStatus>>,
+    pub(super) told: watch::Sender<Arc<ToldToAll>>,
+}
+
+impl Parts {
+    /// Starts every reconciler. `primary`: of a datacenter that begins as a secondary.
+    pub(super) fn start_reconcilers(
+        &self,
+        opened: &Opened,
+        context: &Arc<Context>,
+        primary: Option<Datacenter>,
+        tasks: &mut Tasks,
+    ) -> Result<(), StartError> {
+        context.reports().set_own_settings(shared_values(&self.config));
+        let primary = primary.map(|primary| self.with_external_addresses(primary)).transpose()?;
+        let mut all = self.reconcilers(opened, context, self.beginning(primary));
+        all.extend(self.join_primary_task(&opened.clock.tls())?);
+        let of_linkerd = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
+        for leaf in of_linkerd.into_iter().chain(&context.bundle_leaf) {
+            all.push(Arc::new(OwnLeafTask { context: context.clone(), leaf: leaf.clone() }));
+        }
+        all.push(Arc::new(JwtKeyTask::new(context.clone())));
+        all.push(Arc::new(FederatedBundlesTask {
+            replica: context.replica.clone(),
+            clock: opened.clock.tls(),
+            troubles: context.bundle_troubles.clone(),
+        }));
+        let (replica, reserve) = (&context.replica, self.config.disk_reserve);
+        all.push(Arc::new(SpaceTask::new(replica.clone(), context.data.clone(), reserve, context.metrics.clone())));
+        if context.data.goes_on_alone()? {
+            let (me, replica, data) = (context.identity.node, replica.clone(), context.data.clone());
+            all.push(Arc::new(SurvivorTask { me, replica, data }));
+        }
+        for task in all {
+            let (troubles, stopped) = (context.troubles.clone(), context.stopped.clone());
+            tasks.all_but_raft.spawn(run(task, replica.clone(), troubles, stopped));
+        }
+        Ok(())
+    }
+
+    /// What the leader keeps true for the datacenter, and what each server keeps true about itself.
+    fn reconcilers(&self, opened: &Opened, context: &Context, beginning: Option<Beginning>) -> Vec<Arc<dyn Task>> {
+        let (Opened { identity, transport, .. }, Context { replica, builtin, .. }) = (opened, context);
+        let (entropy, keys) = (self.ports.entropy.clone(), self.keys.clone());
+        vec![
+            Arc::new(BeginTask {
+                identity: identity.clone(),
+                beginning,
+                replica: replica.clone(),
+                builtin: builtin.clone(),
+                keys: keys.clone(),
+                entropy: entropy.clone(),
+            }),
+            Arc::new(InitializeTask { replica: replica.clone(), providers: context.providers.clone() }),
+            Arc::new(SignTask {
+                replica: replica.clone(),
+                entropy,
+                builtin: builtin.clone(),
+                providers: context.providers.clone(),
+                server_certificate_ttl: SERVER_CERTIFICATE_TTL,
+            }),
+            Arc::new(SealTask { replica: replica.clone(), builtin: builtin.clone() }),
+            Arc::new(ReviewersTask { replica: replica.clone(), kubernetes: context.kubernetes.clone() }),
+            Arc::new(AccountsTask::new(replica.clone(), context.kubernetes.clone())),
+            Arc::new(PublishServerCaTask::new(context.kubernetes.clone())),
+            Arc::new(RotateTask {
+                replica: replica.clone(),
+                providers: context.providers.clone(),
+                entropy: self.ports.entropy.clone(),
+                presence: context.presence.clone(),
+                polled_refresh_hint: context.polled_refresh_hint,
+            }),
+            Arc::new(WatchProviderTask { replica: replica.clone(), providers: context.providers.clone() }),
+            Arc::new(PruneTask { replica: replica.clone(), providers: context.providers.clone() }),
+            Arc::new(CompromiseTask { replica: replica.clone(), builtin: builtin.clone() }),
+            Arc::new(ServerCaTask {
+                replica: replica.clone(),
+                builtin: builtin.clone(),
+                presence: context.presence.clone(),
+            }),
+            Arc::new(MergeIntentionsTask { replica: replica.clone() }),
+            Arc::new(NamespacesTask { replica: replica.clone() }),
+            Arc::new(MembersTask { replica: replica.clone() }),
+            Arc::new(TrustTask { transport: transport.clone() }),
+            Arc::new(OwnRecordTask {
+                node: identity.node,
+                addresses: self.addresses(),
+                replica: replica.clone(),
+                keys: keys.clone(),
+                transport: transport.clone(),
+            }),
+            Arc::new(RefreshHintTask {
+                node: identity.node,
+                refresh_hint: context.polled_refresh_hint,
+                replica: replica.clone(),
+            }),
+            Arc::new(LeaderlessTask {
+                replica: replica.clone(),
+                search: context.search.clone(),
+                since: Mutex::default(),
+            }),
+            Arc::new(OwnIssuerTask::new(identity.node, replica.clone(), keys, context.desk.clone())),
+        ]
+    }
+
+    /// Has the primary admit this datacenter; `None` once it has, when the server has deleted the federation token.
+    fn join_primary_task(&self, clock: &TlsClock) -> Result<Option<Arc<dyn Task>>, StartError> {
+        let token = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))?;
+        let (keys, network, clock) = (self.keys.clone(), self.ports.network.clone(), clock.clone());
+        Ok(token.map(|_| Arc::new(JoinPrimaryTask { keys, network, clock }) as Arc<dyn Task>))
+    }
+
+    /// Adds the external WAN addresses from the federation token to the record of the primary.
+    fn with_external_addresses(&self, mut primary: Datacenter) -> Result<Datacenter, StartError> {
+        if let Some(text) = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))? {
+            let token = text.parse::<FederationTokenText>().map_err(|error| StartError::Own(error.into()))?;
+            token.add_wan_addresses(&mut primary);
+        }
+        Ok(primary)
+    }
+
+    fn beginning(&self, primary: Option<Datacenter>) -> Option<Beginning> {
+        let recovery = match self.config.recovery.as_ref()? {
+            Recovery::Recipient(recipient) => Some(recipient.clone()),
+            Recovery::Without => None,
+        };
+        let (addresses, config) = (self.addresses(), self.config.ca);
+        let server_certificate_ttl = SERVER_CERTIFICATE_TTL;
+        Some(Beginning { addresses, recovery, config, server_certificate_ttl, primary })
+    }
+}
+
+/// Starts the streams: from the primary, to agents and to other servers, and the metrics that are read from time to time.
+pub(super) fn start_streams(
+    context: &Arc<Context>,
+    (log, channels): (Arc<ReplicaLog>, Arc<WanChannels>),
+    reports: Reports,
+    is_first: bool,
+    tasks: &mut Tasks,
+) {
+    let (tasks, replica, stopped) = (&mut tasks.all_but_raft, &context.replica, &context.stopped);
+    tasks.spawn(reports::exchange::run(context.clone(), channels.clone()));
+    let to_primary = Arc::new(ToPrimary(channels));
+    tasks.spawn(follow_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
+    let own = (context.identity.node, context.default_policy);
+    tasks.spawn(agents::tell(replica.clone(), own, reports.told, stopped.clone()));
+    tasks.spawn(acknowledge_bundles(context.clone(), is_first));
+    tasks.spawn(tell_others(replica.clone(), context.agents.clone(), stopped.clone()));
+    tasks.spawn(silence::listen(context.clone(), stopped.clone()));
+    tasks.spawn(context.topics.clone().run(stopped.clone()));
+    tasks.spawn(keep_flows(context.clone(), stopped.clone()));
+    tasks.spawn(observe(context.clone(), stopped.clone()));
+}
