@@ -116,7 +116,7 @@ fn http_handlers_propose_only_through_the_authorizing_method() {
     };
     let handlers = sources.iter().filter(|(path, _)| path.starts_with("node/api/src/http/"));
     let direct: Vec<&str> = handlers.filter(|(_, text)| proposes_directly(text)).map(|(path, _)| &**path).collect();
-    assert_eq!(direct, ["node/api/src/http/call.rs"], "use `Call::propose`, which authorizes the command");
+    assert_eq!(direct, ["node/api/src/http/request/context.rs"], "use `Call::propose`, which authorizes the command");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    given::Given,
     id::{Digest, KeyId},
+    redacted::Given,
 };
 
 /// The kinds of keys that this CA makes and certifies.

@@ -10,7 +10,7 @@ use std::{
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use crate::given::Given;
+use crate::redacted::Given;
 
 pub use uri::SpiffeUri;
 

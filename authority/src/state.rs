@@ -9,8 +9,8 @@ mod clock;
 mod cluster;
 mod compromised;
 mod configuration;
+mod external_ca;
 mod federation;
-mod follow;
 mod growth;
 mod intentions;
 mod issuances;
@@ -19,11 +19,11 @@ mod logins;
 mod members;
 mod namespaces;
 mod one_time_tokens;
-mod outside;
 mod partners;
 mod readers;
 mod records;
 mod refused_roots;
+mod replication;
 mod retired;
 mod revocations;
 mod revoked_issuers;
@@ -57,6 +57,7 @@ use crate::{
     clock::LogClock,
     command::{Command, Entry},
     compromise::CompromisedServer,
+    external_ca::{OutsideProvider, RequestedRoot},
     federation::{Datacenter, FederationToken, History, KnownServers, Progress, RemoteIssuer, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     intention::{Intentions, Party},
@@ -66,7 +67,6 @@ use crate::{
     login::Logins,
     member::{JoinToken, Member, RemovedMember},
     outcome::{Applied, Outcome, Rejection, WatchKey},
-    outside::{OutsideProvider, RequestedRoot},
     partners::PartnerPolling,
     revocation::{Revocations, RevokedIssuers},
     root::{Ca, RootSet},

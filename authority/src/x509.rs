@@ -16,7 +16,7 @@ mod name;
 pub mod pem;
 pub mod public_key;
 pub mod request;
-pub mod served;
+pub mod served_chain;
 pub mod server;
 pub mod signature;
 mod signing;

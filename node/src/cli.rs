@@ -1,58 +1,31 @@
 //! The `carrack` command: what it takes, and which exit code it ends with: 0 done, 1 failed, 2 used wrongly.
 
 pub mod acl;
-mod acl_grants;
-mod acl_login;
-mod acl_role;
 pub mod agent;
 pub mod api;
 mod bundle;
 pub mod ca;
-mod ca_config;
-mod ca_file;
-mod ceremony;
 pub mod client;
 pub mod clock;
 pub mod config;
-mod config_entry;
-pub mod connection;
 pub mod dev;
-mod edges;
-pub mod envoy;
 pub mod error;
 pub mod federation;
 pub mod files;
-pub mod inspect;
 pub mod intention;
 pub mod issuance;
 mod jwt;
 pub mod leaf;
-pub mod leaf_records;
 pub mod login;
 pub mod members;
-pub mod mesh;
 pub mod namespace;
-mod namespace_class;
 pub mod output;
 pub mod probe;
 pub mod proxy;
-pub mod renewal;
-mod requested;
-mod rollback;
-pub mod rotation;
-mod rotation_plan;
-pub(crate) mod rotation_status;
-pub(crate) mod rotation_watch;
-mod run;
-pub mod scope;
-mod sealed_root;
 pub mod server;
 mod service;
-pub mod settings;
-mod signals;
 pub mod status;
 pub mod token;
-mod unrepeated;
 pub mod upgrade;
 
 use std::{
@@ -68,13 +41,11 @@ use carrack_base::terminal_text::{multi_line, with_continuation_marks};
 use clap::{Parser, Subcommand};
 
 #[cfg(test)]
-pub(crate) use ca_config::is_key_of_configuration;
-use client::Client;
-use connection::ConnectionArgs;
-use error::CliError;
-use namespace_class::NamespaceClass;
+pub(crate) use ca::config::is_key_of_configuration;
+use client::{Client, connection::ConnectionArgs};
+use error::{CliError, redaction::without_secrets};
+use namespace::class::NamespaceClass;
 use output::{Format, Output};
-use unrepeated::without_secrets;
 
 /// One line that starts with the version number, which scripts read as the second word of `carrack --version`.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -171,12 +142,12 @@ pub enum Command {
     #[command(subcommand)]
     Intention(intention::IntentionCommand),
     /// Show who talks to whom, and what has decided on it
-    Edges(edges::EdgesArgs),
+    Edges(intention::traffic::EdgesArgs),
     /// Run the proxy of a service whose program speaks no TLS
     Proxy(proxy::ProxyArgs),
     /// Configure Envoy as the proxy of a service
     #[command(subcommand)]
-    Envoy(envoy::EnvoyCommand),
+    Envoy(proxy::envoy::EnvoyCommand),
     /// Read the issuance log
     #[command(subcommand)]
     Issuance(issuance::IssuanceCommand),
@@ -252,11 +223,11 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         Ok(if class == NamespaceClass::Scoped { client } else { client.unscoped() })
     };
     match &cli.command {
-        Command::Dev(arguments) => run::dev(arguments, &mut output.writer()),
-        Command::Server(arguments) => run::server(arguments, &mut output.writer()),
+        Command::Dev(arguments) => server::run::dev(arguments, &mut output.writer()),
+        Command::Server(arguments) => server::run::server(arguments, &mut output.writer()),
         Command::Agent(arguments) if arguments.command.is_none() => {
             let token = arguments.log_in(connect)?;
-            run::agent(arguments, token.as_ref(), &mut output.writer())
+            server::run::agent(arguments, token.as_ref(), &mut output.writer())
         }
         Command::Config(command) => command.run(output),
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),

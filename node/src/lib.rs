@@ -2,9 +2,7 @@
 
 pub mod cli;
 #[cfg(test)]
-mod manual;
-#[cfg(test)]
-#[path = "../base/src/printed.rs"]
-mod printed;
+#[path = "../base/src/tests/manual_tables.rs"]
+mod manual_tables;
 #[cfg(test)]
 mod tests;

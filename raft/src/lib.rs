@@ -1,15 +1,15 @@
 //! The replicated log of one datacenter: openraft on sled behind one handle, [`Replica`].
 
-mod agents;
-mod answering;
+mod agent_registry;
 mod applied;
 mod changes;
-mod digests;
 mod directory;
+mod disk_reserve;
 pub mod engine;
 pub mod error_chain;
 mod heartbeat;
 mod high_water;
+mod incarnations;
 mod latency;
 mod leader_clock;
 mod log_store;
@@ -17,25 +17,26 @@ mod membership;
 mod network;
 pub mod ports;
 mod proposer;
+mod reachability;
 mod reads;
-#[cfg(test)]
-mod released;
 mod replica;
-mod room;
 pub mod runtime;
 mod snapshot;
-mod starts;
+mod state_digests;
 mod state_machine;
 mod status;
+#[cfg(test)]
+mod tests;
 mod tuning;
 mod type_config;
 mod watch;
 
-pub use agents::AgentRegistry;
+pub use agent_registry::AgentRegistry;
 pub use applied::AppliedState;
 pub use changes::{Changed, Changes};
 pub use directory::Directory;
 pub use high_water::{HighWaterError, rejoin};
+pub use incarnations::StartsError;
 pub use latency::SlowLinks;
 pub use leader_clock::{ClockStatus, VotersClocks};
 pub use log_store::{LogError, OpenEngine};
@@ -45,7 +46,6 @@ pub use proposer::{ProposeError, Proposed};
 pub use reads::ReadError;
 pub use replica::{InitializeError, OpenError, Replica, ReplicaOptions, ReplicaPorts, SurvivorError};
 pub use snapshot::SnapshotError;
-pub use starts::StartsError;
 pub use status::{Leadership, MembershipId, MembershipView, Replication, Role, Status};
 pub use tuning::Tuning;
 pub use watch::{TooManyWatchers, WATCHERS_MAX};

@@ -1,7 +1,7 @@
 //! openraft's log on an engine: the live window in memory for reading, one worker that writes whatever is queued with one sync.
 
-mod keep;
 mod open;
+mod retention;
 mod writer;
 
 use std::{
@@ -22,8 +22,8 @@ use openraft::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub(crate) use self::keep::Keep;
 pub use self::open::LogError;
+pub(crate) use self::retention::Keep;
 use self::writer::{Job, Writer};
 use crate::{
     engine::Engine,

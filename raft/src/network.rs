@@ -1,9 +1,9 @@
 //! Between the servers of one datacenter: openraft's messages and our own calls over gRPC, on connections that somebody else
 //! dialled, accepted and authenticated.
 
+mod channels;
 mod client;
-mod heard;
-mod links;
+mod leader_contact;
 mod server;
 mod transfers;
 mod wire;
@@ -25,9 +25,9 @@ use uuid::Uuid;
 
 use self::wire::Wire;
 pub(crate) use self::{
+    channels::{LinkTimings, Links, known_of, was_turned_away},
     client::Network,
-    heard::Heard,
-    links::{LinkTimings, Links, known_of, was_turned_away},
+    leader_contact::Heard,
     transfers::Transfers,
 };
 pub use self::{

@@ -4,8 +4,8 @@
 
 mod batch;
 mod dispatch;
-mod flight;
-mod scout;
+mod in_flight;
+mod leader_probe;
 
 use std::time::Duration;
 

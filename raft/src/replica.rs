@@ -1,6 +1,6 @@
 //! The only face of this crate: one server's copy of the datacenter's log and state. Nothing of openraft shows through it.
 
-mod house;
+mod log_compactor;
 mod open;
 mod survivor;
 
@@ -34,18 +34,19 @@ pub use self::{
     survivor::SurvivorError,
 };
 use crate::{
-    agents::AgentRegistry,
+    agent_registry::AgentRegistry,
     applied::{AppliedState, Published},
     changes::Changes,
+    incarnations::Starts,
     leader_clock::{Voters, VotersClocks},
     log_store::LogStore,
-    membership::{self, MembershipError},
+    membership,
+    membership::MembershipError,
     network::{Heard, Identity, Links, RpcService, Transfers},
     ports::{Fatal, PeerDirectory, WallClock},
     proposer::{ProposeError, Proposed, Proposer},
     reads::{ReadError, Reader},
     snapshot::Snapshots,
-    starts::Starts,
     state_machine::StateMachine,
     status::{Leadership, MembershipId, MembershipView, Metrics, Role, Status, leadership_of, replication_of},
     tuning::Tuning,

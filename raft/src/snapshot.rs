@@ -274,6 +274,4 @@ fn load(files: &dyn Files, name: &str) -> Result<Loaded, SnapshotError> {
 }
 
 #[cfg(test)]
-mod largest;
-#[cfg(test)]
 mod tests;

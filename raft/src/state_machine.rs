@@ -19,9 +19,9 @@ use openraft::{
 
 use crate::{
     applied::Published,
-    digests::Digests,
     ports::{ApplyObserver, Fatal},
     snapshot::{Builder, Snapshot, SnapshotData, Snapshots},
+    state_digests::Digests,
     type_config::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
 };
 

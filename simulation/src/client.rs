@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use carrack_api::http::{error::ERROR_CODE, parameters::BOOTSTRAP_SECRET};
+use carrack_api::http::{error::ERROR_CODE, request::parameters::BOOTSTRAP_SECRET};
 use carrack_authority::{root::Ca, x509::pem};
 use carrack_base::{
     network::Network,
@@ -30,7 +30,7 @@ use tokio::{
 use tonic::{Status, transport::Channel};
 
 use crate::{
-    invariants::seen::{Seen, Told},
+    invariants::observations::{Seen, Told},
     world::{agent::HTTP_PORT, network::SimulatedNetwork, shared::Shared},
 };
 

@@ -28,6 +28,7 @@ mod no_issue_after_delete;
 mod no_queue_grows;
 mod no_reissue_storm;
 mod nothing_ends_early;
+pub mod observations;
 mod old_copy_takes_no_part;
 mod partners_get_time;
 mod path;
@@ -41,7 +42,6 @@ mod rotation_resumes;
 mod same_index_same_state;
 mod secondary_is_honest;
 mod secrets_hashed;
-pub mod seen;
 mod serials_unique;
 mod situations;
 mod stale_leader_harmless;
@@ -61,9 +61,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::id::NodeId;
 
-pub use self::seen::Observer;
+pub use self::observations::Observer;
 use self::{
-    seen::{Applied, Installed, Said, Seen, Told},
+    observations::{Applied, Installed, Said, Seen, Told},
     state_machine_safety::Ledger,
     stores::Stores,
     view::View,

@@ -3,6 +3,8 @@
 
 #![expect(missing_docs, reason = "only its own program and the tests use it: a comment says what the code cannot")]
 
+pub mod coverage;
+
 #[cfg(not(any(tokio_unstable, doc)))]
 compile_error!(
     "the simulator needs `--cfg tokio_unstable` (set in .cargo/config.toml; the variable RUSTFLAGS replaces it)"
@@ -14,7 +16,6 @@ pub mod crypto;
 pub mod disk;
 pub mod faults;
 pub mod invariants;
-pub mod marks;
 pub mod oracle;
 pub mod random;
 pub mod scenario;

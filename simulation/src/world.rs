@@ -3,10 +3,10 @@
 
 pub mod agent;
 pub mod clock;
+pub mod data_directory;
 mod ending;
 pub mod kubernetes;
 pub mod network;
-pub mod place;
 mod roles;
 pub mod server;
 pub mod shared;

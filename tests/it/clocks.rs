@@ -17,9 +17,9 @@ use carrack_authority::{
 };
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
-    machine::MachineClock,
+    system::MachineClock,
 };
-use carrack_daemon::server::desk::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
 use carrack_raft::ports::WallClock;
 use carrack_startup::{Server, Start};
 use carrack_tests::in_process::{Datacenter, until};

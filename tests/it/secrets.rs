@@ -12,7 +12,7 @@ use std::{
 
 use carrack_api::http::routes::ROUTES;
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
-use carrack_daemon::server::join_token::JoinTokenText;
+use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San, pem},

@@ -10,15 +10,15 @@ use carrack_authority::{
 };
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
-    machine::MachineClock,
     network::Tcp,
+    system::MachineClock,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
         identity::ServerIdentity,
     },
 };
-use carrack_daemon::server::agent_token::AgentTokenText;
+use carrack_daemon::server::enroll::agent_token::AgentTokenText;
 use carrack_proto::{
     agent::{JoinRequest, agents_client::AgentsClient},
     server::{SignRequest, SignResponse, certificates_client::CertificatesClient},

@@ -13,14 +13,17 @@ use std::{
 
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name, time::Timestamp};
 use carrack_base::{
-    config::{self, Config, Layers, LogFormat, LogSettings, Purpose},
-    machine::MachineClock,
-    telemetry::logs::{self, FILTER_VARIABLE},
+    config,
+    config::{Config, Layers, LogFormat, LogSettings, Purpose},
+    system::MachineClock,
+    telemetry::{logs, logs::FILTER_VARIABLE},
 };
 use carrack_daemon::server::{
     ServerPorts,
-    federation_token::{FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token},
-    join_token::{JOIN_TOKEN_TTL_DEFAULT, create_join_token},
+    enroll::{
+        federation_token::{FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token},
+        join_token::{JOIN_TOKEN_TTL_DEFAULT, create_join_token},
+    },
 };
 use carrack_raft::ports::{Fatal, WallClock};
 use carrack_startup::{Server, Start};

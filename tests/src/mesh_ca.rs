@@ -16,7 +16,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     x509::{
         CertificateFacts, CsrLimits, RequestedName, SignedCertificate, VerifiedCsr, VerifiedIssuerCsr, build_csr, pem,
-        served::Above,
+        served_chain::Above,
     },
 };
 use carrack_base::{
@@ -24,7 +24,7 @@ use carrack_base::{
         aws_lc::AwsLcKeyMaker, sealing::AgeSealer, secret::KeyMaker as _, server_keys::ServerKeys,
         store::MemoryKeyStore,
     },
-    machine::{MachineClock, MachineEntropy},
+    system::{MachineClock, MachineEntropy},
 };
 use carrack_integrations::provider::{
     BridgeToSign, BuiltinProvider, CaProvider as _, IssuerToSign, RootHistory, RootRequest, SealTo, SuppliedRoot,

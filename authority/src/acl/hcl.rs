@@ -6,7 +6,7 @@
 
 use std::{iter::Peekable, str::Chars};
 
-use crate::given::Given;
+use crate::redacted::Given;
 
 /// How deep values may be nested: a rule of a namespace in JSON, each part of it in a list, needs nine levels.
 const DEPTH_MAX: usize = 12;

@@ -12,8 +12,8 @@ use super::{
     rules::{Access, Names, Resource, Rule, Scope},
 };
 use crate::{
-    given::Given,
     intention::Party,
+    redacted::Given,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffePath},
 };
 

@@ -8,7 +8,7 @@ use super::{
     hcl::{Item, SyntaxError, Text, Value, parse},
     policy::RULES_BYTES_MAX,
 };
-use crate::{given::Given, spiffe::Name};
+use crate::{redacted::Given, spiffe::Name};
 
 /// The most rules of one policy: each decision looks at all of them.
 pub const RULES_MAX: usize = 1024;

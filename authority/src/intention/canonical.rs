@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::given::Given;
+use crate::redacted::Given;
 
 /// The longest path that is looked at.
 const PATH_BYTES_MAX: usize = 8 * 1024;

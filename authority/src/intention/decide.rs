@@ -8,11 +8,11 @@ use std::{fmt, iter};
 
 use super::{
     Action, Ambiguous, Effect, Intention, Pattern, Permission, Request, Source,
+    interpretations::host_readings,
     permission::{HeaderTest, PathTest, ValueTest},
-    readings::host_readings,
     request::{HOST, Parts},
 };
-use crate::{given::Given, spiffe::Name};
+use crate::{redacted::Given, spiffe::Name};
 
 /// What decides where no intention does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::{
     Ambiguous,
     canonical::{ambiguous, is_token},
     claims::VerifiedClaims,
-    readings::path_readings,
+    interpretations::path_readings,
 };
 
 /// The header that names the host in HTTP/1.1.

@@ -15,8 +15,8 @@ use super::{
     source::SCHEME,
 };
 use crate::{
-    given::Given,
     id::Revision,
+    redacted::Given,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeUri},
     time::Timestamp,
 };

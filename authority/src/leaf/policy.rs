@@ -4,7 +4,7 @@
 //! reject even conforming leaves below one.
 
 use crate::{
-    given::Given,
+    redacted::Given,
     spiffe::{Identity, Name, TrustDomain},
 };
 

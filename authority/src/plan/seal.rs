@@ -4,8 +4,8 @@ use std::{fmt, sync::Arc};
 
 use crate::{
     State,
+    external_ca::{OutsideProvider, RequestedRoot},
     id::NodeId,
-    outside::{OutsideProvider, RequestedRoot},
     root::{Ca, Root, SealedKey},
 };
 

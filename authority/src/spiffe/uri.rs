@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Checked, SPIFFE_ID_BYTES_MAX, SpiffeError, SpiffeId, TrustDomain, check};
-use crate::given::Given;
+use crate::redacted::Given;
 
 const SCHEME: &str = "spiffe://";
 

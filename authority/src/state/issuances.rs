@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::{Change, State, check};
 use crate::{
     acl::AccessorId,
-    given::Given,
     id::{NodeId, Serial},
     issuance::{
         BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_OF_TOKEN_MAX, Issuance, Keeper,
@@ -16,6 +15,7 @@ use crate::{
     levels::{PROXIES, SHARES, TRUST},
     login::KUBERNETES,
     outcome::{Outcome, Rejection, WatchKey},
+    redacted::Given,
     root::RootPhase,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::dns_name::{DnsName, LINKERD_SERVICE},

@@ -14,8 +14,8 @@ use super::{
     signature::{self, SignatureError},
 };
 use crate::{
-    given::Given,
     key::{Der, PublicKey, Signer},
+    redacted::Given,
     spiffe::{Identity, SpiffeError, SpiffeId, TrustDomain},
 };
 

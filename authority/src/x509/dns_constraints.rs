@@ -7,7 +7,7 @@ use super::{
     facts::{CertificateError, CertificateFacts},
     name::name_text,
 };
-use crate::{given::Given, key::Der, root::NewRoot};
+use crate::{key::Der, redacted::Given, root::NewRoot};
 
 /// How many permitted subtrees an error lists.
 const SUBTREES_SHOWN_MAX: usize = 8;

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-use crate::given::Given;
+use crate::redacted::Given;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 

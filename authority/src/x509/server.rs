@@ -16,10 +16,10 @@ use super::{
     validity::Validity,
 };
 use crate::{
-    given::Given,
     id::{NodeId, Serial},
     key::Signer,
     leaf::end_entity_template,
+    redacted::Given,
     spiffe::{Name, SpiffeError, TrustDomain},
     time::Timestamp,
 };

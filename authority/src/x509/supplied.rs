@@ -20,8 +20,8 @@ use super::{
     signature::SignatureError,
 };
 use crate::{
-    given::Given,
     key::{Der, PublicKey},
+    redacted::Given,
     root::{NewRoot, ROOT_CHAIN_MAX},
     spiffe::TrustDomain,
     time::Timestamp,

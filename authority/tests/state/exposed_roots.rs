@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State,
+    external_ca::RequestedRoot,
     id::{FeatureLevel, KeyId, NodeId, Revision},
     key::KeyKind,
     member::AdmitServer,
-    outside::RequestedRoot,
     plan::compromise::{Response, Waits, respond},
     root::{Ca, RootPhase, SealedKey},
     rotation::{RotationCause, RotationRequest},

@@ -1,14 +1,14 @@
 //! The gRPC port (8503): first contact of joining servers, and leaf certificates. TLS 1.3 with the server's certificate.
 
 mod agents;
-mod calls;
 mod certificates;
 mod cluster;
 mod federation;
+mod forwarded_requests;
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_daemon::server::{context::Context, wan::WAN_MESSAGE_BYTES_MAX};
+use carrack_daemon::server::{context::Context, federation::wan::WAN_MESSAGE_BYTES_MAX};
 use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
@@ -23,10 +23,10 @@ use tonic::{
 
 use self::{
     agents::{Agents, agent_of},
-    calls::Calls,
     certificates::Certificates,
     cluster::Cluster,
     federation::Federation,
+    forwarded_requests::Calls,
 };
 use crate::{http::Edge, wan};
 

@@ -5,7 +5,7 @@
 pub mod expression;
 pub mod grpc;
 pub mod http;
-pub mod proxies;
+pub mod mesh_ca;
 mod rpcs;
 pub mod socket;
 pub mod wan;

@@ -1,15 +1,15 @@
 //! The agent's socket: programs of its host get their identity there without a token or a file, by SPIFFE's Workload API and by Envoy's
 //! discovery of secrets, and Envoy asks there who may connect. The kernel says who calls; binding rules say what he is.
 
-pub mod authority;
-mod authorization;
+pub mod authority_header;
 pub mod callers;
 mod changes;
 mod connection;
+mod ext_authz;
 mod identities;
 mod jwt_svids;
-mod secrets;
-mod workload;
+mod sds;
+mod workload_api;
 
 use std::{io, path::Path, sync::Arc};
 
@@ -26,17 +26,17 @@ use carrack_proto::{
 use tokio::sync::watch;
 use tonic::{Request, Status, service::Routes};
 
-pub use self::secrets::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
+pub use self::sds::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
 use self::{
-    authorization::Authorization,
     callers::{CallerProof, Callers, NoIdentity},
     changes::Connections,
     connection::{Listener, accept},
+    ext_authz::Authorization,
     identities::Identities,
-    secrets::Secrets,
-    workload::WorkloadApi,
+    sds::Secrets,
+    workload_api::WorkloadApi,
 };
-use super::{grpc::host_server, http::host::HostEdge};
+use super::{grpc::host_server, http::agent_api::HostEdge};
 
 /// The largest question: a request's headers and its client's chain, which Envoy passes on.
 const QUESTION_BYTES_MAX: usize = 256 * 1024;

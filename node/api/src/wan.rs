@@ -1,9 +1,9 @@
 //! The WAN port (8302): what servers of other datacenters may ask for. Who they are, their certificate has shown; what they may ask for
 //! is about their own datacenter alone, or carries a client's own token.
 
-mod calls;
+mod forwarded_requests;
+pub(crate) mod quotas;
 mod reports;
-pub(crate) mod shares;
 mod tables;
 
 use std::{sync::Arc, time::Duration};
@@ -20,7 +20,7 @@ use carrack_base::{
     log,
     tls::wan_port::{PeerDatacenter, name_datacenter},
 };
-use carrack_daemon::server::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
+use carrack_daemon::server::federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
 use carrack_federation::{
     IssuerSigner, Log,
     ports::IssuerAsked,
@@ -42,8 +42,8 @@ use carrack_proto::{
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
-use self::shares::Shares;
-pub use self::{calls::calls, reports::reports};
+use self::quotas::Shares;
+pub use self::{forwarded_requests::calls, reports::reports};
 use crate::{
     grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX},
     rpcs::{Answers, rpcs},
@@ -86,7 +86,7 @@ impl WanService {
 
     /// Commits what a datacenter says of itself.
     async fn record(&self, command: Command) -> Result<(), Status> {
-        let outcome = self.parts.log.propose(command, carrack_daemon::server::task::PROPOSE_WITHIN).await;
+        let outcome = self.parts.log.propose(command, carrack_daemon::server::reconciler::PROPOSE_WITHIN).await;
         let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
         outcome.accepted().map(drop).map_err(|rejection| Status::failed_precondition(rejection.to_string()))
     }

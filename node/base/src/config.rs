@@ -26,9 +26,9 @@ use std::{
 
 use carrack_authority::{
     ca_config::CaConfig,
-    given::Given,
     intention::Action,
     key::KeyKind,
+    redacted::Given,
     spiffe::{Name, TrustDomain},
 };
 pub use layers::Layers;

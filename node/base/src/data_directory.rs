@@ -2,7 +2,7 @@
 //! process uses it, and it knows whether it is empty, complete, or left half made by a crash.
 
 mod identity;
-mod place;
+mod storage;
 
 use std::{
     fmt, io,
@@ -17,11 +17,11 @@ use uuid::Uuid;
 
 pub use self::{
     identity::{IdentityError, NodeIdentity},
-    place::{LocalDirectory, OpenPlace, Place, Space},
+    storage::{LocalDirectory, OpenPlace, Place, Space},
 };
 use crate::{
+    input_file::{decode, read_bytes_from, read_text_blocking},
     keys::store::{KeyStore, KeyStoreError},
-    written_text::{decode, read_bytes_from, read_text_blocking},
 };
 
 const IDENTITY: &str = "identity.toml";

@@ -1,26 +1,26 @@
 //! Leaves in files that stay fresh, for programs that take their certificate from a file: written whole, and the program is told each time.
 //! The agent and `carrack leaf get --renew` keep them by the same rules; where leaves come from is a port.
 
-mod access;
 mod contents;
 mod directory;
-mod keep;
+mod errors;
+mod permissions;
 mod pkcs12;
-mod tell;
-mod troubles;
+mod reload_hook;
+mod renewal;
 
 use std::path::PathBuf;
 
 use carrack_authority::spiffe::Name;
 
 pub use self::{
-    access::{Access, BadAccess, Mode, Owner, group_name, user_name},
     contents::{CHAIN, Contents, ROOTS, copy_of, key_file, leaf_file},
     directory::{FilesError, unkept},
-    keep::{KeepError, KeptFiles, LeafFeed},
+    errors::Troubles,
+    permissions::{Access, BadAccess, Mode, Owner, group_name, user_name},
     pkcs12::Pkcs12Error,
-    tell::{BadTelling, CommandLine, SignalTo, TellError, Telling},
-    troubles::Troubles,
+    reload_hook::{BadTelling, CommandLine, SignalTo, TellError, Telling},
+    renewal::{KeepError, KeptFiles, LeafFeed},
 };
 
 /// Which leaf is kept where, for whom, and who is told of a new one.

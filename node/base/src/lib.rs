@@ -6,20 +6,20 @@ pub mod config;
 pub mod data_directory;
 pub mod http_date;
 pub mod http_proxy;
+pub mod input_file;
 pub mod jitter;
 pub mod jwt;
 pub mod keys;
 pub mod leaf_files;
 pub mod local_sockets;
 pub mod log;
-pub mod machine;
 pub mod network;
 pub mod open_files;
 mod os;
-#[cfg(test)]
-mod printed;
+pub mod system;
 pub mod telemetry;
 pub mod terminal_text;
+#[cfg(test)]
+mod tests;
 pub mod tls;
 pub mod toml_nesting;
-pub mod written_text;

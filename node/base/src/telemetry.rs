@@ -7,5 +7,5 @@ pub mod hardening;
 pub mod labels;
 pub mod logs;
 pub mod metrics;
-pub mod plain;
+pub mod prometheus_text;
 pub mod traffic;

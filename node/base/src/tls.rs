@@ -5,22 +5,22 @@
 //! Architecture Invariant: rustls types do not leave this module; no setting switches verification off.
 
 pub mod acceptor;
+mod agent_key;
 pub mod any_server;
+pub mod bundle_endpoint;
 pub mod client;
 pub mod clock;
 mod config;
 pub mod connection;
-mod counted;
+mod connection_limits;
 pub mod dialer;
 pub mod error;
-pub mod foreign;
-pub mod guarded;
 pub mod identity;
-mod key_holder;
 pub mod mesh;
 pub mod peer;
+mod peer_policy;
 pub mod raft_port;
-mod rule;
+pub mod revocable_connection;
 pub mod tap;
 #[cfg(test)]
 mod testing;

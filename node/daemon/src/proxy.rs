@@ -16,8 +16,8 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 use carrack_authority::spiffe::Name;
 use carrack_base::{
     local_sockets::{LocalSockets, UnixSockets},
-    machine::MachineClock,
     network::relay::{RelayListener, RelayNetwork, RelayTcp},
+    system::MachineClock,
 };
 use carrack_raft::ports::WallClock;
 use futures::future::BoxFuture;

@@ -2,5 +2,5 @@
 
 #![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
 
-pub mod platform;
+pub mod auth;
 pub mod provider;

@@ -1,24 +1,28 @@
 //! CA providers: whoever keeps a root's key. A provider does what a root does and never signs leaves, so issuing waits for nobody outside.
 
+pub mod aws;
 pub mod builtin;
+pub mod external;
 mod history;
-pub mod outside;
-mod providers;
+pub mod pkcs11;
+mod registry;
+pub mod secret;
 pub mod signing;
 pub mod supplied;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
+pub mod vault;
 
 use std::{fmt, time::Duration};
 
 use carrack_authority::{
     State,
+    external_ca::RequestedRoot,
     id::{KeyId, NodeId, Serial},
     key::{Der, KeyKind},
     leaf::NamesInUse,
-    outside::RequestedRoot,
     root::{Bridge, Ca, NewRoot, Root},
     spiffe::{Name, TrustDomain},
     state::Cluster,
@@ -31,7 +35,7 @@ use futures::future::{BoxFuture, FutureExt};
 pub use self::{
     builtin::BuiltinProvider,
     history::{Adoption, RootHistory},
-    providers::Providers,
+    registry::Providers,
     supplied::{SuppliedRoot, SuppliedRootError},
 };
 

@@ -3,8 +3,8 @@
 use std::{fmt, sync::Arc};
 
 use carrack_authority::{
-    given::Given,
     key::{KeyKind, PublicKey},
+    redacted::Given,
 };
 use cryptoki::{
     object::{Attribute, ObjectClass, ObjectHandle},

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 use cryptoki::{
     context::{CInitializeArgs, CInitializeFlags, Pkcs11},
     error::{Error, RvError},

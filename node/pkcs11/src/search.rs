@@ -1,8 +1,8 @@
 //! Finds private keys and the public ones that belong to them. The token's attributes only suggest a pair: a signature proves it.
 
 use carrack_authority::{
-    given::Given,
     key::{KeyKind, PublicKey},
+    redacted::Given,
 };
 use cryptoki::{
     error::Error,

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 use cryptoki::{
     error::{Error, RvError},
     mechanism::MechanismType,

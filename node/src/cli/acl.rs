@@ -1,23 +1,31 @@
 //! `carrack acl bootstrap|token|policy|role|auth-method|binding-rule`: who may do what.
 
+pub(crate) mod auth_method;
+pub(crate) mod binding_rule;
+pub(crate) mod grants;
+pub(crate) mod role;
+
 use std::path::{Path, PathBuf};
 
-use carrack_api::http::parameters::BOOTSTRAP_SECRET;
+use carrack_api::http::request::parameters::BOOTSTRAP_SECRET;
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_daemon::server::error_reason::ErrorReason;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use self::{
+    binding_rule::{MethodCommand, RuleCommand},
+    grants::{GrantArgs, by_name, change, link_names, nodes, services},
+    role::RoleCommand,
+};
 use super::{
-    acl_grants::{GrantArgs, by_name, change, link_names, nodes, services},
-    acl_login::{MethodCommand, RuleCommand},
-    acl_role::RoleCommand,
     api::{AclLink, AclPolicy, AclToken, segment},
     client::Client,
     error::CliError,
-    files::{self, STANDARD_INPUT},
+    files,
+    files::STANDARD_INPUT,
+    namespace::scope::{Spelling, outside_namespace},
     output::{Fact, Format, Output, or_dash, visible},
-    scope::{Spelling, outside_namespace},
     token::duration_text,
 };
 

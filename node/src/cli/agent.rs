@@ -11,8 +11,8 @@ use carrack_base::{
     telemetry::hardening::harden_process,
 };
 use carrack_daemon::{
-    agent::directory::AGENT_FILE,
-    server::{agent_token::AgentTokenText, token_text::BadToken},
+    agent::data_directory::AGENT_FILE,
+    server::enroll::{agent_token::AgentTokenText, token_format::BadToken},
 };
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use clap::{Args, Subcommand};
@@ -20,14 +20,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    acl_login::{SERVICE_ACCOUNT_TOKEN, ShownArgs},
+    acl::binding_rule::{SERVICE_ACCOUNT_TOKEN, ShownArgs},
     api::segment,
     client::Client,
     error::CliError,
+    namespace::scope::{Spelling, is_listed},
     output::{Format, Output, or_dash, visible, yes_or_no},
-    scope::{Spelling, is_listed},
-    server::token_text,
-    settings::{AgentFlags, ConfigArgs},
+    server::{
+        settings::{AgentFlags, ConfigArgs},
+        token_text,
+    },
 };
 
 const ROUTE: &str = "/v1/carrack/agents";

@@ -1,7 +1,16 @@
 //! `carrack ca`: the mesh's CA. Rotations have a file of their own.
 
+pub(crate) mod ceremony;
+pub(crate) mod config;
+pub(crate) mod config_file;
 pub(super) mod confirmation;
+pub(crate) mod export;
 mod revoke;
+pub(crate) mod rollback;
+pub mod rotation;
+pub(crate) mod rotation_plan;
+pub(crate) mod rotation_status;
+pub(crate) mod rotation_watch;
 
 use std::path::PathBuf;
 
@@ -10,21 +19,20 @@ use clap::{ArgGroup, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
 
-use self::confirmation::{Change, Confirmation};
+use self::{
+    ceremony::{CsrArguments, ImportArguments},
+    config::{CONFIGURATION, change, change_configuration, plan_changes, read_changes, show_configuration},
+    confirmation::{Change, Confirmation},
+    rotation::RotateArguments,
+    rotation_watch::ProbeArguments,
+};
 use super::{
     api::Roots,
-    ca_config::{CONFIGURATION, change, change_configuration, plan_changes, read_changes, show_configuration},
-    ceremony::{self, CsrArguments, ImportArguments},
     client::Client,
     error::CliError,
     files,
-    inspect::Certificate,
+    leaf::inspect::Certificate,
     output::{Format, Output, visible, yes_or_no},
-    rollback,
-    rotation::{self, RotateArguments},
-    rotation_status,
-    rotation_watch::ProbeArguments,
-    sealed_root,
 };
 
 const ROOTS: &str = "/v1/connect/ca/roots";
@@ -174,7 +182,7 @@ impl CaCommand {
             }
             Self::Csr(arguments) => ceremony::request(arguments, client, output).await,
             Self::Import(arguments) => ceremony::import(arguments, client, output).await,
-            Self::Export { out } => sealed_root::export(out, client, output).await,
+            Self::Export { out } => export::export(out, client, output).await,
             Self::Inspect { files } if files.is_empty() => {
                 let what = format!("the roots of {}", client.address());
                 print(&Certificate::read_all(&what, pem(client).await?.as_bytes())?, output)

@@ -1,8 +1,10 @@
 //! The HTTP client of the commands: JSON in, JSON out, bounded, over our own TLS, and errors that name the request.
 
+pub mod connection;
+
 use std::{path::Path, sync::Arc, time::Duration};
 
-use carrack_api::http::answer::CONTENT_HASH;
+use carrack_api::http::response::CONTENT_HASH;
 use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
@@ -18,9 +20,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::{
-    api::segment, connection::Connection, error::CliError, files, inspect::NOT_PEM, scope::NamespaceSelection,
-};
+use self::connection::Connection;
+use super::{api::segment, error::CliError, files, leaf::inspect::NOT_PEM, namespace::scope::NamespaceSelection};
 
 /// A server that does not accept a connection in this time is not there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

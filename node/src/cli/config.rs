@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use super::{
     error::CliError,
     output::{Format, Output},
-    settings::{AnyFlags, ConfigArgs},
+    server::settings::{AnyFlags, ConfigArgs},
 };
 
 /// Looks at a configuration without starting what it is for.

@@ -3,22 +3,22 @@
 
 mod closing;
 mod formation;
+mod layout;
 mod live;
-mod place;
 mod sample;
 
 use std::{io::Write, path::PathBuf, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::config::ConfigError;
-use carrack_daemon::server::{
+use carrack_daemon::server::enroll::{
     agent_token::CreateAgentTokenError, federation_token::CreateFederationTokenError, join_token::CreateJoinTokenError,
 };
 use carrack_startup::{AgentStartError, StartError};
 use tokio::time::Instant;
 
-use self::{formation::Datacenter, place::Dev};
-use crate::cli::{error::CliError, signals::Ends};
+use self::{formation::Datacenter, layout::Dev};
+use crate::cli::{error::CliError, server::signals::Ends};
 
 /// The names of the servers of a datacenter, in the order in which they join; there may be as many.
 const SERVERS: [&str; 5] = ["a", "b", "c", "d", "e"];

@@ -1,5 +1,7 @@
 //! Why a command failed, said to a person: what happened, to what, why, and what to do next. Exit code 2: the command was used wrongly.
 
+pub(crate) mod redaction;
+
 use std::{error::Error, io, path::PathBuf};
 
 use carrack_base::{

@@ -15,8 +15,8 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
+    input_file,
     keys::public::{NotPublic, expect_public},
-    written_text,
 };
 use zeroize::Zeroizing;
 
@@ -37,8 +37,8 @@ pub const STANDARD_INPUT: &str = "-";
 /// The contents of a file, or standard input.
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
     let bytes = match path.to_str() {
-        Some(STANDARD_INPUT) => written_text::read_bytes_from(io::stdin(), FILE_BYTES_MAX),
-        _ => written_text::read_bytes(path, FILE_BYTES_MAX),
+        Some(STANDARD_INPUT) => input_file::read_bytes_from(io::stdin(), FILE_BYTES_MAX),
+        _ => input_file::read_bytes(path, FILE_BYTES_MAX),
     };
     bytes.map_err(|source| CliError::File { action: "read", path: path.into(), source })
 }
@@ -50,7 +50,7 @@ pub fn text(path: &Path) -> Result<String, CliError> {
 
 /// Like [`text`], in a buffer that is zeroized on drop.
 pub fn secret_text(path: &Path) -> Result<Zeroizing<String>, CliError> {
-    written_text::decode(&read(path)?).map_err(|_| no_text(path))
+    input_file::decode(&read(path)?).map_err(|_| no_text(path))
 }
 
 /// The text of a file with public keys or certificates. One with a private key is refused before anything of it is sent.
@@ -90,7 +90,7 @@ pub fn certificates(path: &Path) -> Result<String, CliError> {
 }
 
 fn decode_certificates(bytes: &[u8]) -> Result<String, ChainFileError> {
-    let decoded = match written_text::decode(bytes) {
+    let decoded = match input_file::decode(bytes) {
         Ok(text) => chain_file::decode_text(&text),
         Err(_) => chain_file::decode_binary(bytes),
     };
@@ -105,7 +105,7 @@ fn not_certificates(path: &Path, error: &ChainFileError) -> CliError {
 /// Other text is returned unchanged, because some callers also accept JSON or large bundles.
 pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
     let bytes = read(path)?;
-    match ((label == CERTIFICATE).then(|| decode_certificates(&bytes)), written_text::decode(&bytes)) {
+    match ((label == CERTIFICATE).then(|| decode_certificates(&bytes)), input_file::decode(&bytes)) {
         (Some(Ok(certificates)), _) => Ok(certificates),
         (_, Ok(mut text)) => Ok(std::mem::take(&mut *text)),
         _ if bytes.first() != Some(&SEQUENCE) => Err(no_text(path)),

@@ -1,5 +1,8 @@
 //! `carrack intention create|check|match|list|delete|apply|explain`: which service may reach which, and why.
 
+pub(crate) mod config_entry;
+pub(crate) mod traffic;
+
 use std::path::PathBuf;
 
 use carrack_daemon::server::error_reason::ErrorReason;
@@ -7,15 +10,14 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::{config_entry::apply, traffic::SuggestArgs};
 use super::{
     api::segment,
     client::Client,
-    config_entry::apply,
-    edges::SuggestArgs,
     error::CliError,
     files,
+    namespace::scope::Spelling,
     output::{Format, Output, or_dash, visible},
-    scope::Spelling,
 };
 
 const ROUTE: &str = "/v1/connect/intentions";

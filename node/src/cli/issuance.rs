@@ -10,7 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::dns_name::DnsNameError,
 };
-use carrack_base::machine::MachineClock;
+use carrack_base::system::MachineClock;
 use carrack_raft::ports::WallClock;
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -19,8 +19,8 @@ use super::{
     api::{IssuancePage, IssuanceRecord},
     client::Client,
     error::CliError,
+    namespace::scope::is_identity_listed,
     output::{Format, Output, visible},
-    scope::is_identity_listed,
 };
 
 const ROUTE: &str = "/v1/carrack/issuance";

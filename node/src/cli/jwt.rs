@@ -8,8 +8,8 @@ use super::{
     api::segment,
     client::Client,
     error::CliError,
+    namespace::scope::ServiceArg,
     output::{Format, Output, or_dash},
-    scope::ServiceArg,
 };
 
 const ROUTE: &str = "/v1/carrack/jwt-svid";

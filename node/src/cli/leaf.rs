@@ -1,5 +1,10 @@
 //! `carrack leaf get` and `carrack sign`: leaves. The key of a leaf is made here and never leaves this machine.
 
+pub(crate) mod csr_file;
+pub mod inspect;
+pub mod records;
+pub mod renewal;
+
 use std::{
     fs::File,
     path::{Path, PathBuf},
@@ -24,16 +29,18 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use self::{
+    csr_file::{left_out, request_in},
+    records::{LeafListArgs, LeafRevokeArgs},
+    renewal::RenewalArgs,
+};
 use super::{
     api::{About, Roots, Signed},
     client::Client,
     error::CliError,
     files,
-    leaf_records::{self, LeafListArgs, LeafRevokeArgs},
+    namespace::scope::ServiceArg,
     output::{Format, Output, for_shell, visible},
-    renewal::{self, RenewalArgs},
-    requested::{left_out, request_in},
-    scope::ServiceArg,
     token::duration_text,
 };
 
@@ -105,9 +112,9 @@ impl LeafCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Get(arguments) => arguments.run(client, output).await,
-            Self::List(wanted) => leaf_records::list(wanted, client, output).await,
-            Self::Revoke(arguments) => leaf_records::revoke(arguments, client, output).await,
-            Self::Revoked => leaf_records::revoked(client, output).await,
+            Self::List(wanted) => records::list(wanted, client, output).await,
+            Self::Revoke(arguments) => records::revoke(arguments, client, output).await,
+            Self::Revoked => records::revoked(client, output).await,
         }
     }
 }

@@ -6,8 +6,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{
-    acl::print_new_token,
-    acl_login::ShownArgs,
+    acl::{binding_rule::ShownArgs, print_new_token},
     client::Client,
     error::CliError,
     files,

@@ -1,11 +1,14 @@
 //! `carrack namespace`: what belongs to a team.
 
+pub(crate) mod class;
+pub mod scope;
+
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    acl_grants::{by_name, link_names},
+    acl::grants::{by_name, link_names},
     api::{AclLink, segment},
     client::Client,
     error::CliError,

@@ -1,11 +1,11 @@
 //! The mesh prober: workloads with leaves of their agents that connect to each other all the time, so that a rotation can be seen not to
 //! break them. Each follows its leaf and its agent's bundle; every handshake is a full one of mutual TLS, inside of this process.
 
-mod follow;
 mod target;
 #[cfg(test)]
 mod tests;
 mod view;
+mod workload;
 
 use std::{
     collections::VecDeque,
@@ -28,7 +28,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::follow::Followed;
+use self::workload::Followed;
 pub use self::{
     target::{Target, WORKLOADS_MAX},
     view::{Look, View},

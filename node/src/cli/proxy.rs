@@ -1,17 +1,20 @@
 //! `carrack proxy`: the proxy of one service.
 
+pub mod envoy;
+pub mod mesh_args;
+
 use std::{collections::BTreeMap, io::Write, net::SocketAddr};
 
 use carrack_authority::spiffe::Name;
 use carrack_daemon::proxy::{ProxyOptions, UpstreamTarget};
 use clap::Args;
 
+use self::mesh_args::PlaceArgs;
 use super::{
     error::CliError,
-    mesh::PlaceArgs,
+    namespace::scope::{NamespaceSelection, ServiceArg, Spelling},
     output::Output,
-    run,
-    scope::{NamespaceSelection, ServiceArg, Spelling},
+    server::run,
 };
 
 /// What the proxy does.

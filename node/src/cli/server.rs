@@ -1,5 +1,9 @@
 //! The arguments of `carrack server` and of `carrack dev`, and what they ask for.
 
+pub(crate) mod run;
+pub mod settings;
+pub(crate) mod signals;
+
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket},
@@ -10,19 +14,19 @@ use carrack_base::{
     config::{ConfigError, Loaded, Purpose},
     data_directory::holds_server,
 };
-use carrack_daemon::server::{
+use carrack_daemon::server::enroll::{
     federation_token::FederationTokenText,
     join_token::JoinTokenText,
-    token_text::{BadToken, TOKEN_TEXT_BYTES_MAX},
+    token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
 };
 use carrack_startup::Start;
 use clap::Args;
 
+use self::settings::{ConfigArgs, ServerFlags};
 use super::{
     dev::{DATACENTERS_MAX, SERVERS_MAX},
     error::CliError,
     files,
-    settings::{ConfigArgs, ServerFlags},
 };
 
 /// Runs a server of a datacenter.

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::{
     client::Client,
     error::CliError,
+    namespace::scope::{ServiceArg, Spelling, is_listed},
     output::{Format, Output, or_dash, visible},
-    scope::{ServiceArg, Spelling, is_listed},
 };
 
 const ROUTE: &str = "/v1/carrack/service-names";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_api::http::rotation::is_bridged;
+use carrack_api::http::ca::rotation::is_bridged;
 use carrack_authority::{
     Command, State,
     id::{FeatureLevel, Revision},
@@ -209,7 +209,7 @@ fn company() -> (String, String) {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.key_identifier_method = KeyIdMethod::PreSpecified(common_name.bytes().cycle().take(20).collect());
-        let now = carrack_raft::ports::WallClock::now(&carrack_base::machine::MachineClock);
+        let now = carrack_raft::ports::WallClock::now(&carrack_base::system::MachineClock);
         params.not_before = now.minus(Duration::from_secs(86_400)).to_date_time().unwrap();
         params.not_after = now.plus(Duration::from_secs(3000 * 86_400)).to_date_time().unwrap();
         params.use_authority_key_identifier_extension = true;

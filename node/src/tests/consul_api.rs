@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 
 use carrack_api::http::{
-    host,
-    not_here::NOT_HERE,
-    routes::{self, BOOTSTRAP, ROUTES},
+    agent_api, routes,
+    routes::{BOOTSTRAP, ROUTES},
+    unsupported::NOT_HERE,
 };
 
 use crate::{
-    manual::code,
-    printed::{expect_tables, prose},
+    manual_tables::{expect_tables, prose},
+    tests::manual::code,
 };
 
 #[test]
@@ -18,7 +18,7 @@ fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
     let mut here = String::from("| route | an agent answers | `?dc=` | `?filter=` by |\n|---|---|---|---|\n");
     let is_consuls = |path: &str| path.starts_with("/v1/") && !path.starts_with("/v1/carrack/");
     for route in ROUTES.iter().filter(|route| is_consuls(route.path) && !route.is_vaults) {
-        let is_known_to_agents = host::ROUTES.iter().any(|(_, path, _)| *path == route.path);
+        let is_known_to_agents = agent_api::ROUTES.iter().any(|(_, path, _)| *path == route.path);
         let by_agent = match (is_known_to_agents, routes::is_answered_by_servers(route.path)) {
             (true, _) => "from memory",
             (false, true) => "by its server",

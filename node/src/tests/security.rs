@@ -1,8 +1,10 @@
 //! The holes of others (`docs/advisories.md`) that concern this edge, each asked for.
 
 use carrack_api::http::{
-    access::Right,
-    body::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
+    request::{
+        authorization::Right,
+        body::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
+    },
     routes::{ROUTES, Route},
 };
 use carrack_authority::acl::token::secret_digest;
@@ -11,7 +13,7 @@ use uuid::Uuid;
 
 use super::{
     datacenter::{Answered, Datacenter},
-    rights::ENDS_A_LOGIN,
+    permissions::ENDS_A_LOGIN,
 };
 
 pub(super) fn concrete(route: &Route) -> String {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{acl::token::secret_digest, spiffe::Name};
-use carrack_daemon::server::topics::{Following, Found, Topic};
+use carrack_daemon::server::agent_feed::topics::{Following, Found, Topic};
 use carrack_proto::agent::follow_response::Told;
 use serde_json::json;
 use tokio::time::timeout;

@@ -8,10 +8,7 @@ use std::{
 };
 
 use carrack_api::{
-    http::{
-        host::{self, HostEdge},
-        serve,
-    },
+    http::{agent_api, agent_api::HostEdge, serve},
     socket::{Socket, callers::CallerProof},
 };
 use carrack_base::{
@@ -21,9 +18,9 @@ use carrack_base::{
     leaf_files::KeptFiles,
     local_sockets::{LocalSockets, UnixSockets},
     log,
-    machine::{MachineClock, MachineEntropy},
     network::{Listen, Network, Tcp},
     open_files::OpenFiles,
+    system::{MachineClock, MachineEntropy},
     telemetry::{labels::Port, metrics::Metrics, traffic::Traffic},
     tls::{
         acceptor::{Acceptor, Limits},
@@ -33,19 +30,19 @@ use carrack_base::{
 };
 use carrack_daemon::{
     agent::{
-        agent_source::AgentSource,
-        directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, Contacts},
+        certificate_renewal::OwnCertificateTask,
+        data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, Contacts},
         file_feed::FileFeed,
-        followed::Followed,
         join::{AgentJoinError, join},
         leaf_cache::LeafCache,
-        link::Link,
         log_limiter::LogLimiter,
-        own::OwnCertificateTask,
         registration,
-        report::report,
+        remote_leaf_source::AgentSource,
+        server_connection::Link,
+        state_cache::Followed,
+        traffic_report::report,
     },
-    server::{agent_token::AgentTokenText, grpc_client::reason},
+    server::{enroll::agent_token::AgentTokenText, grpc_client::reason},
 };
 use carrack_raft::{
     error_chain::chain_of,
@@ -242,7 +239,7 @@ impl Agent {
             metrics: metrics.clone(),
             entropy: ports.entropy.clone(),
             link: link.clone(),
-            forwarding: host::servers::at_once(),
+            forwarding: agent_api::forwarding::at_once(),
             http_names: options.http_names.clone(),
             staleness_max: options.staleness_max,
             traffic: Traffic::default(),
@@ -391,7 +388,7 @@ fn serve_http(
 ) {
     let (accepted, connections) = mpsc::channel(ACCEPTED_MAX);
     tasks.spawn(acceptor.run(listener, accepted));
-    tasks.spawn(serve::serve(host::router(edge), ReceiverStream::new(connections), stop.subscribe()));
+    tasks.spawn(serve::serve(agent_api::router(edge), ReceiverStream::new(connections), stop.subscribe()));
 }
 
 async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {

@@ -5,13 +5,13 @@ use carrack_base::{
     config::{Config, configured_first},
     data_directory::{Contents, DataDirectory, NodeIdentity},
 };
-use carrack_daemon::server::{
-    begin::FIRST_NODE,
+use carrack_daemon::server::enroll::{
+    bootstrap::FIRST_NODE,
     federation_token::FederationTokenText,
     join::{JoinError, Joiner, join},
     join_primary::{JoinPrimaryError, PrimaryContact},
     join_token::JoinTokenText,
-    token_text::{BadToken, TOKEN_TEXT_BYTES_MAX},
+    token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
 };
 use uuid::{Builder, Uuid};
 

@@ -2,7 +2,6 @@
 
 mod agent;
 mod identity;
-mod late_clock;
 mod listeners;
 mod other_servers;
 mod recorded_addresses;
@@ -10,6 +9,7 @@ mod server;
 mod start;
 mod start_error;
 mod tasks;
+mod tls_clock;
 
 pub use self::{
     agent::{Agent, AgentOptions, AgentPorts, AgentStartError},

@@ -2,10 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
-use carrack_api::{
-    grpc, http, proxies,
-    wan::{self, WanService},
-};
+use carrack_api::{grpc, http, mesh_ca, wan, wan::WanService};
 use carrack_base::{
     config, log,
     network::{Listen, Network},
@@ -19,7 +16,7 @@ use carrack_base::{
         raft_port::name_peer,
     },
 };
-use carrack_daemon::server::{context::Context, transport::Transport};
+use carrack_daemon::server::{cluster::transport::Transport, context::Context};
 use carrack_raft::ports::BoxedStream;
 use tokio::{
     sync::{mpsc, watch},
@@ -126,12 +123,12 @@ impl Bound {
             let (shown, metrics) = (linkerd.leaf.shown.clone(), metrics.clone());
             let acceptor = Acceptor::public(Port::Linkerd, shown, clock, Alpn::Http2, Limits::RPC, metrics);
             let accepted = accept(acceptor.within(share.clone()), listener, tasks);
-            let service = Routes::new(proxies::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
+            let service = Routes::new(mesh_ca::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
             tasks.spawn(serve_proxies(service, Port::Linkerd, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(mesh)) = (self.istio, &meshes.istio) {
             let accepted = accept(public(Port::Istio, Alpn::Http2, Limits::RPC).within(share.clone()), listener, tasks);
-            let service = Routes::new(proxies::istio::service(context.clone(), mesh.clone()));
+            let service = Routes::new(mesh_ca::istio::service(context.clone(), mesh.clone()));
             tasks.spawn(serve_proxies(service, Port::Istio, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {

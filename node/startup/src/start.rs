@@ -15,45 +15,43 @@ use carrack_base::{
     tls::clock::TlsClock,
 };
 use carrack_daemon::server::{
-    agents::ToldToAll,
-    begin::FIRST_NODE,
+    agent_feed::{overdue_agents::OverdueAgents, shared_messages::ToldToAll, topics::Topics},
+    cluster::{discovery::Search, peer_health::Silence, transport::Transport},
     context::{Context, ServerIdentityInfo},
-    datacenters::WanCalls,
-    desk::{IssuingDesk, svid::SvidDesk},
-    federation_token::FederationTokenText,
-    halt_seen::HaltSeen,
-    join_token::JoinTokenText,
-    jwt_keys::JwtKeys,
-    linkerd::Linkerd,
-    overdue_agents::OverdueAgents,
-    own_leaf::OwnLeaf,
+    enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
+    federation::{
+        forwarding::WanCalls,
+        wan::{ProviderSigner, ReplicaLog, ToPrimary, WanChannels},
+    },
+    issuance::{
+        halt_timer::HaltSeen,
+        jwt_keys::JwtKeys,
+        linkerd_identity::Linkerd,
+        listener_leaf::OwnLeaf,
+        service::{IssuingDesk, jwt_svid::SvidDesk},
+    },
     ports::ServerPorts,
-    search::Search,
-    silence::Silence,
-    task::Troubles,
-    topics::Topics,
-    transport::Transport,
-    wan::{ProviderSigner, ReplicaLog, ToPrimary, WanChannels},
+    reconciler::Troubles,
 };
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
-    platform::kubernetes::{
+    auth::kubernetes::{
         Kubernetes, Pod,
         mesh::{Mesh, Meshes},
     },
-    provider::{BuiltinProvider, Providers, outside::OutsidePorts},
+    provider::{BuiltinProvider, Providers, external::OutsidePorts},
 };
 use carrack_raft::{Replica, ReplicaOptions, ReplicaPorts, Tuning, ports::Answers};
 use futures::future::FutureExt;
 use tokio::sync::watch;
 
 use super::{
-    late_clock::LateClock,
     listeners::Bound,
     other_servers, recorded_addresses,
     server::{Server, Stop, Tasks},
     start_error::StartError,
     tasks::{Reports, start_streams},
+    tls_clock::LateClock,
 };
 
 /// How a server starts.

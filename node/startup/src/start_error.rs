@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use carrack_authority::{id::NodeId, spiffe::Name};
 use carrack_base::{data_directory::DataDirectoryError, keys::store::KeyStoreError};
-use carrack_daemon::server::{join::JoinError, join_primary::JoinPrimaryError, task::StepError};
+use carrack_daemon::server::{
+    enroll::{join::JoinError, join_primary::JoinPrimaryError},
+    reconciler::StepError,
+};
 use carrack_raft::{InitializeError, OpenError};
 
 use super::listeners::ListenError;

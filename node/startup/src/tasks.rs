@@ -6,46 +6,46 @@ use carrack_authority::federation::Datacenter;
 use carrack_base::{config::Recovery, tls::clock::TlsClock};
 use carrack_daemon::{
     leader::{
-        accounts::AccountsTask,
         compromise::CompromiseTask,
         federated_bundles::FederatedBundlesTask,
         initialize::InitializeTask,
         members::MembersTask,
         merge_intentions::MergeIntentionsTask,
         namespaces::NamespacesTask,
+        provider_health::WatchProviderTask,
         prune::PruneTask,
         publish_server_ca::PublishServerCaTask,
-        reviewers::ReviewersTask,
+        reviewer_tokens::ReviewersTask,
         rotate::RotateTask,
         seal::SealTask,
         server_ca::ServerCaTask,
+        service_accounts::AccountsTask,
         sign::{SERVER_CERTIFICATE_TTL, SignTask},
         survivor::SurvivorTask,
-        watch_provider::WatchProviderTask,
     },
     server::{
-        acknowledge::acknowledge_bundles,
-        agents::{self, ToldToAll},
-        begin::{BeginTask, Beginning},
-        connected::tell_others,
+        agent_feed::{
+            acknowledge::acknowledge_bundles, connections::tell_others, shared_messages, shared_messages::ToldToAll,
+            traffic::keep_flows,
+        },
+        cluster::{
+            disk_reserve::SpaceTask, leaderless::LeaderlessTask, member_record::OwnRecordTask, peer_health,
+            trust_task::TrustTask,
+        },
         context::Context,
-        federation_token::FederationTokenText,
-        join_primary::JoinPrimaryTask,
-        jwt_key_task::JwtKeyTask,
-        leaderless::LeaderlessTask,
-        observe::observe,
-        own_issuer::OwnIssuerTask,
-        own_leaf::OwnLeafTask,
-        own_record::OwnRecordTask,
-        refresh_hint::RefreshHintTask,
-        reports::{self, settings::shared_values},
-        secondary::follow_primary,
-        silence,
-        space::SpaceTask,
-        task::{Task, run},
-        traffic::keep_flows,
-        trust_task::TrustTask,
-        wan::{ReplicaLog, ToPrimary, WanChannels},
+        enroll::{
+            bootstrap::{BeginTask, Beginning},
+            federation_token::FederationTokenText,
+            join_primary::JoinPrimaryTask,
+        },
+        federation::{
+            refresh_hint::RefreshHintTask,
+            secondary::follow_primary,
+            wan::{ReplicaLog, ToPrimary, WanChannels},
+        },
+        issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::OwnLeafTask},
+        monitoring::{metrics_task::observe, reports, reports::settings::shared_values},
+        reconciler::{Task, run},
     },
 };
 use carrack_federation::secondary::SecondaryStatus;
@@ -204,10 +204,10 @@ pub(super) fn start_streams(
     let to_primary = Arc::new(ToPrimary(channels));
     tasks.spawn(follow_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
     let own = (context.identity.node, context.default_policy);
-    tasks.spawn(agents::tell(replica.clone(), own, reports.told, stopped.clone()));
+    tasks.spawn(shared_messages::tell(replica.clone(), own, reports.told, stopped.clone()));
     tasks.spawn(acknowledge_bundles(context.clone(), is_first));
     tasks.spawn(tell_others(replica.clone(), context.agents.clone(), stopped.clone()));
-    tasks.spawn(silence::listen(context.clone(), stopped.clone()));
+    tasks.spawn(peer_health::listen(context.clone(), stopped.clone()));
     tasks.spawn(context.topics.clone().run(stopped.clone()));
     tasks.spawn(keep_flows(context.clone(), stopped.clone()));
     tasks.spawn(observe(context.clone(), stopped.clone()));

@@ -5,9 +5,9 @@
 #[cfg(target_os = "linux")]
 mod file_system;
 #[cfg(target_os = "linux")]
-mod own_syncs;
+mod fsync_fallback;
 #[cfg(target_os = "linux")]
-mod synchronous;
+mod synchronous_writes;
 
 use std::{
     fs::{DirBuilder, File, TryLockError},
@@ -330,8 +330,8 @@ fn order_writes(path: &Path) -> Option<String> {
             path.display()
         ));
     }
-    let refused = synchronous::write_synchronously(path).err()?;
-    let error = own_syncs::sync_each_write().err()?;
+    let refused = synchronous_writes::write_synchronously(path).err()?;
+    let error = fsync_fallback::sync_each_write().err()?;
     Some(format!(
         "{} is on a file system ({kind}) that does not write synchronously ({refused}), and this process may not make up for it \
          ({error}): when this machine loses power, leaves, tokens and deletions that this server has acknowledged may be gone; allow \
@@ -392,7 +392,5 @@ fn sync_directories(path: &Path) -> std::io::Result<()> {
     }
 }
 
-#[cfg(test)]
-mod lost_power;
 #[cfg(test)]
 mod tests;

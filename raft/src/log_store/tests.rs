@@ -68,7 +68,7 @@ impl openraft::testing::log::StoreBuilder<TypeConfig, LogStore, StateMachine> fo
         let (snapshots, loaded) = crate::snapshot::Snapshots::open(files, workers).await.unwrap();
         self.places.lock().unwrap().push(place);
         let supports = carrack_authority::id::FeatureLevel::SUPPORTED;
-        let digests = Arc::new(crate::digests::Digests::new(OWNER.node, std::time::Duration::from_secs(60)));
+        let digests = Arc::new(crate::state_digests::Digests::new(OWNER.node, std::time::Duration::from_secs(60)));
         Ok(((), log, StateMachine::new(loaded, supports, snapshots, digests, None, fatal)))
     }
 }

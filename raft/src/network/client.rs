@@ -30,15 +30,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 use super::{
-    START_KEY, Spoken, decode,
-    links::{Client, Links},
+    START_KEY, Spoken,
+    channels::{Client, Links},
+    decode,
     transfers::{Moving, Transfers},
     wire::Wire,
 };
 use crate::{
     applied::Published,
+    incarnations::{Shown, Starts},
     snapshot::{Snapshot, SnapshotData, SnapshotError, Snapshots, StoredSnapshot},
-    starts::{Shown, Starts},
     type_config::{SnapshotMeta, TypeConfig, Vote},
 };
 

@@ -32,14 +32,14 @@ use uuid::Uuid;
 
 use super::{
     CLUSTER_KEY, FORWARD_COMMANDS_MAX, Forwarded, KNOWN_KEY, MESSAGE_BYTES_MAX, NODE_KEY, START_KEY, STORE_KEY, Spoken,
-    decode, links::value, transfers::Moving, wire::Wire,
+    channels::value, decode, transfers::Moving, wire::Wire,
 };
 use crate::{
+    incarnations::{Shown, Unmet, known_from_text, known_to_text},
     ports::PeerDirectory,
     proposer::{ProposeError, Proposed},
     replica::Core,
     snapshot::{Received, SnapshotData},
-    starts::{Shown, Unmet, known_from_text, known_to_text},
     type_config::{SnapshotMeta, TypeConfig, Vote},
 };
 

@@ -23,8 +23,8 @@ use tokio::{
 use super::{
     InFlight, Pending, ProposeError, Proposed, QUEUE_MAX,
     batch::Waiting,
-    flight::{Ended, Flight, Way},
-    scout::Scout,
+    in_flight::{Ended, Flight, Way},
+    leader_probe::Scout,
 };
 use crate::{
     applied::{AppliedState, Published},

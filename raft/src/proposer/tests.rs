@@ -10,7 +10,7 @@ use carrack_authority::{
 use super::{
     batch::Waiting,
     dispatch::encode_entry,
-    flight::{Ended, Flight, Way},
+    in_flight::{Ended, Flight, Way},
     *,
 };
 use crate::network::Forwarded;

@@ -17,14 +17,14 @@ use uuid::Uuid;
 
 use super::{
     Core, Raft, Replica, SILENT_AFTER_MIN,
-    house::House,
+    log_compactor::House,
     survivor::{SurvivorError, go_on_alone},
 };
 use crate::{
-    digests::Digests,
     error_chain::chain_of,
     heartbeat::send_heartbeats,
     high_water::rejoin,
+    incarnations::{Starts, StartsError, introduce},
     leader_clock::{ClockStatus, ClockTask, LeaderClock, Voters},
     log_store::{LogError, LogPorts, LogStore, OpenEngine, Owner},
     network::{Heard, Identity, Links, Network, Transfers},
@@ -33,7 +33,7 @@ use crate::{
     reads::{ReadTask, Reader},
     runtime,
     snapshot::{SnapshotError, Snapshots},
-    starts::{Starts, StartsError, introduce},
+    state_digests::Digests,
     state_machine::StateMachine,
     status::{Leadership, leadership_of},
     tuning::Tuning,

@@ -1,5 +1,7 @@
 //! Snapshot files: whole or an error, and received ones that take effect when they are kept.
 
+mod largest_records;
+
 use std::{collections::BTreeMap, path::Path};
 
 use carrack_authority::{command::Entry, time::Timestamp};

@@ -9,7 +9,7 @@ use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
 use tokio::time::Instant;
 
 use crate::{
-    marks::Mark,
+    coverage::Mark,
     world::{Report, shared::Counts},
 };
 

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{Invariant, Scene, view::View};
-use crate::marks::Mark;
+use crate::coverage::Mark;
 
 /// The invariant's name.
 const NAME: &str = "connected_majority_elects";

@@ -18,7 +18,7 @@ use carrack_authority::{
     },
 };
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "constraints_hold";

@@ -10,7 +10,7 @@ use carrack_authority::{Command, State, acl::AccessorId, id::Serial, time::Times
 use super::{
     Invariant, Scene,
     decision::Decisions,
-    seen::{Applied, Installed, Question, Told},
+    observations::{Applied, Installed, Question, Told},
 };
 use crate::world::agent::AgentHost;
 

@@ -15,9 +15,9 @@ use carrack_authority::{
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Told},
+    observations::{Applied, Told},
 };
-use crate::marks::Mark;
+use crate::coverage::Mark;
 
 /// The invariant's name.
 const NAME: &str = "dns_names_are_own";

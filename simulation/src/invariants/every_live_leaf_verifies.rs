@@ -96,7 +96,7 @@ pub fn verify_twice(leaf: &[u8], intermediates: &[&[u8]], anchors: &[&[u8]], now
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::{seen::Told, testing::received};
+    use crate::invariants::{observations::Told, testing::received};
 
     #[test]
     fn a_leaf_without_a_path_to_an_anchor_does_not_verify() {

@@ -9,7 +9,7 @@ use carrack_authority::{
     root::{Ca, Root, RootPhase},
 };
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "exactly_one_active_root";

@@ -13,14 +13,14 @@ use carrack_authority::{
     issuance::Issuance,
     time::Timestamp,
 };
-use carrack_daemon::server::desk::ISSUE_WITHIN;
+use carrack_daemon::server::issuance::service::ISSUE_WITHIN;
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Told},
+    observations::{Applied, Told},
 };
 use crate::{
-    marks::Mark,
+    coverage::Mark,
     world::{PRIMARY, datacenter_name},
 };
 

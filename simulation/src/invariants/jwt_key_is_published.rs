@@ -7,9 +7,9 @@ use carrack_authority::{Command, WatchKey, id::KeyId, spiffe::Name};
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Told},
+    observations::{Applied, Told},
 };
-use crate::marks::Mark;
+use crate::coverage::Mark;
 
 /// The invariant's name.
 const NAME: &str = "jwt_key_is_published";

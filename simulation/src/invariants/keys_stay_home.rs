@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     Invariant, Scene,
-    seen::{Said, Told},
+    observations::{Said, Told},
     written::{Written, written},
 };
 use crate::{crypto::registry::KeyRegistry, disk::DiskEvent, world::shared::Shared};

@@ -14,7 +14,7 @@ use carrack_authority::{
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Installed, Told},
+    observations::{Applied, Installed, Told},
 };
 
 /// The invariant's name.

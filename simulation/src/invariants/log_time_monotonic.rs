@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use carrack_authority::Command;
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 use crate::world::clock::WorldClock;
 
 /// The invariant's name.

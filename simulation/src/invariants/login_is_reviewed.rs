@@ -4,7 +4,7 @@
 
 use super::{
     Invariant, Scene,
-    seen::{Login, Told},
+    observations::{Login, Told},
 };
 use crate::world::kubernetes::AUDIENCE;
 

@@ -2,7 +2,7 @@
 
 use carrack_authority::{Command, Outcome};
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 const NAME: &str = "namespace_is_contained";
 

@@ -16,11 +16,11 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffePath},
     time::Timestamp,
 };
-use carrack_daemon::server::desk::ISSUE_WITHIN;
+use carrack_daemon::server::issuance::service::ISSUE_WITHIN;
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 use crate::{
-    marks::Mark,
+    coverage::Mark,
     world::{PRIMARY, datacenter_name},
 };
 

@@ -19,7 +19,7 @@ use carrack_raft::ports::WallClock;
 use super::{
     Invariant, Scene,
     dns_names_are_own::service_of,
-    seen::{Applied, Told},
+    observations::{Applied, Told},
 };
 
 /// The invariant's name.

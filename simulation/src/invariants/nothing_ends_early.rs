@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use carrack_authority::{Command, State, levels::CLOCKS};
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "nothing_ends_early";

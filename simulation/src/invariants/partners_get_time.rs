@@ -11,8 +11,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use super::{Invariant, Scene, seen::Applied};
-use crate::{marks::Mark, world::PRIMARY};
+use super::{Invariant, Scene, observations::Applied};
+use crate::{coverage::Mark, world::PRIMARY};
 
 const NAME: &str = "partners_get_time";
 /// The leader estimates cluster time between entries, so its estimate can be slightly ahead of the next timestamp.

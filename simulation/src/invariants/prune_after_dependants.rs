@@ -8,7 +8,7 @@ use carrack_authority::{
     Command, Outcome, State, id::KeyId, issuer::IssuerPhase, root::Ca, time::Timestamp, x509::CertificateFacts,
 };
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "prune_after_dependants";

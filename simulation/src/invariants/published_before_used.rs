@@ -4,7 +4,7 @@
 
 use carrack_authority::root::Ca;
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "published_before_used";

@@ -109,7 +109,7 @@ fn is_earliest_bridge(shared: &Shared, facts: &CertificateFacts) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::{seen::Told, testing};
+    use crate::invariants::{observations::Told, testing};
 
     #[test]
     fn a_leaf_with_a_subject_another_name_or_another_key_is_found() {

@@ -3,7 +3,7 @@
 
 use carrack_authority::{Entry, Outcome, State};
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "rejected_changes_nothing";

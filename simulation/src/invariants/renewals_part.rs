@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 use carrack_authority::{Command, id::Serial, time::Timestamp};
 use carrack_daemon::agent::leaf_cache::Listed;
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 use crate::world::agent::AgentHost;
 
 /// The invariant's name.

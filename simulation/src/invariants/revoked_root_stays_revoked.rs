@@ -10,7 +10,7 @@ use carrack_authority::{
     root::{Ca, RootPhase},
 };
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 use crate::world::PRIMARY;
 
 const NAME: &str = "revoked_root_stays_revoked";

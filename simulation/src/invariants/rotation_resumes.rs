@@ -9,7 +9,7 @@ use carrack_authority::{
     rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
 };
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 use crate::world::PRIMARY;
 
 /// The invariant's name.

@@ -9,7 +9,7 @@ use rand::RngExt;
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Installed},
+    observations::{Applied, Installed},
 };
 use crate::random::Seed;
 

@@ -16,7 +16,7 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 use crate::{
     workloads::what_differs,
     world::{PRIMARY, datacenter_name},

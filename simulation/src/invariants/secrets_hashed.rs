@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::{
     Invariant, Scene,
-    seen::Told,
+    observations::Told,
     written::{Written, written},
 };
 use crate::{

@@ -11,7 +11,7 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "serials_unique";

@@ -15,12 +15,12 @@ use carrack_raft::MembershipId;
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Installed},
+    observations::{Applied, Installed},
     view::View,
 };
 use crate::{
+    coverage::Mark,
     disk::{DiskEvent, DiskFault},
-    marks::Mark,
     workloads::ENVELOPE_BYTES,
     world::{PRIMARY, server::Phase},
 };

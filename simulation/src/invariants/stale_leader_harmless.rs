@@ -4,7 +4,7 @@
 
 use carrack_authority::{Command, Outcome, State, id::Revision};
 
-use super::{Invariant, Scene, seen::Applied};
+use super::{Invariant, Scene, observations::Applied};
 
 /// The invariant's name.
 const NAME: &str = "stale_leader_harmless";

@@ -5,7 +5,7 @@ use carrack_authority::{WatchKey, root::Ca};
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Installed},
+    observations::{Applied, Installed},
     view::View,
 };
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::seen::{Applied, DIGEST_BYTES};
+use super::observations::{Applied, DIGEST_BYTES};
 use crate::world::shared::Shared;
 
 /// The invariant's name.

@@ -10,8 +10,8 @@ use carrack_authority::{
     root::{Ca, RootPhase},
 };
 
-use super::{Invariant, Scene, seen::Applied};
-use crate::marks::Mark;
+use super::{Invariant, Scene, observations::Applied};
+use crate::coverage::Mark;
 
 /// The invariant's name.
 const NAME: &str = "stolen_keys_are_given_up";

@@ -24,7 +24,7 @@ use carrack_raft::{Role, engine::Slot};
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Told, digest_of},
+    observations::{Applied, Told, digest_of},
     stores::{Reign, Stores},
     view::View,
 };

@@ -8,7 +8,7 @@ use carrack_authority::{Entry, State, WatchKey, intention::Party};
 
 use super::{
     Invariant, Scene,
-    seen::{Applied, Told},
+    observations::{Applied, Told},
 };
 
 /// The invariant's name.

@@ -18,7 +18,7 @@ pub(crate) use self::rest::has_come_back;
 use super::{LOOK, is_formed, questions};
 use crate::{
     client::{Answer, Call, Client, Lost},
-    invariants::seen::{Seen, Told},
+    invariants::observations::{Seen, Told},
     random::Stream,
     trace::{Detail, Kind},
     world::{

@@ -11,7 +11,7 @@ use carrack_authority::{
     spiffe::TrustDomain,
     time::Timestamp,
 };
-use carrack_daemon::server::join_token::JoinTokenText;
+use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use serde_json::Value;
 
 use super::{generations::Generations, handshake::LeafKey, prober::Bundle};

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 use super::{ANSWER_WITHIN, Worker, client_host};
 use crate::{
     client::{Answer, Call},
+    coverage::Mark,
     faults::{Action, Fault, Planned},
-    marks::Mark,
     trace::Kind,
     world::{PRIMARY, datacenter_name},
 };

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{ANSWER_WITHIN, Worker, agent::programs::PROGRAMS_MAX};
 use crate::{
     client::{Answer, Call, Lost},
-    invariants::seen::{Seen, Told},
+    invariants::observations::{Seen, Told},
     trace::{Detail, Kind},
     world::{PRIMARY, datacenter_name},
 };

@@ -17,12 +17,12 @@ use serde_json::json;
 use super::{ANSWER_WITHIN, Leaf, Worker, handshake::LeafKey};
 use crate::{
     client::{Answer, Call, Lost},
+    coverage::Mark,
     crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
     invariants::{
+        observations::{Seen, Told},
         received,
-        seen::{Seen, Told},
     },
-    marks::Mark,
     trace::{Detail, Kind},
     world::{
         datacenter_name,

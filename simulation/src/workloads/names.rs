@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     client::{Answer, Call},
+    coverage::Mark,
     crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
-    marks::Mark,
     trace::Kind,
 };
 

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_api::http::span;
 use carrack_authority::{issuer::IssuerPhase, root::Ca, x509::pem};
-use carrack_daemon::server::{
+use carrack_daemon::server::enroll::{
     agent_token::AgentTokenText,
     federation_token::FederationTokenText,
     join_token::{JOIN_TOKEN_TTL_DEFAULT, JoinTokenText},
@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep};
 use super::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::Asked};
 use crate::{
     client::{Answer, Call, Client},
+    coverage::Mark,
     crypto::outside::OUTSIDE,
     faults::{Action, RotatedKey, Target},
-    invariants::seen::{Seen, Told},
-    marks::Mark,
+    invariants::observations::{Seen, Told},
     random::Stream,
     trace::{Detail, Kind},
     world::{

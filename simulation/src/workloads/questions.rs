@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::{ANSWER_WITHIN, Worker, agent::Beside, issue::identity_of};
 use crate::{
     client::{Answer, Call, Lost},
-    invariants::seen::{Question, Seen, Told},
-    marks::Mark,
+    coverage::Mark,
+    invariants::observations::{Question, Seen, Told},
     random::Stream,
     trace::{Detail, Kind},
     world::{datacenter_name, shared::Shared},

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{ANSWER_WITHIN, LOOK, Worker, any_server};
 use crate::{
     client::{Answer as Http, Call, Lost},
-    marks::Mark,
+    coverage::Mark,
     oracle::history::{Action, Answer, Expected, Observed, Outcome, Revision, Value},
     trace::{Detail, Kind},
     world::{PRIMARY, datacenter_name},

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{ANSWER_WITHIN, Worker};
 use crate::{
     client::{Answer, Call},
-    invariants::seen::{Seen, Told},
+    invariants::observations::{Seen, Told},
     trace::Kind,
 };
 

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::{ANSWER_WITHIN, Worker, issue::Asked};
 use crate::{
     client::{Answer, Call, Client},
-    invariants::seen::{Seen, Told},
+    invariants::observations::{Seen, Told},
     trace::Kind,
     world::{PRIMARY, shared::Shared},
 };

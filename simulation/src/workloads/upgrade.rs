@@ -6,7 +6,7 @@ use tokio::time::sleep;
 use super::{ANSWER_WITHIN, LOOK, Worker};
 use crate::{
     client::Call,
-    marks::Mark,
+    coverage::Mark,
     world::{server::Phase, shared::Order},
 };
 

@@ -8,8 +8,8 @@ use std::{
 use carrack_authority::spiffe::Name;
 use carrack_base::{config::agent::SocketSettings, data_directory::Place, open_files::OpenFiles};
 use carrack_daemon::{
-    agent::{followed::Followed, leaf_cache::LeafCache},
-    server::agent_token::AgentTokenText,
+    agent::{leaf_cache::LeafCache, state_cache::Followed},
+    server::enroll::agent_token::AgentTokenText,
 };
 use carrack_raft::error_chain::chain_of;
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
@@ -17,20 +17,20 @@ use tokio::time::Instant;
 
 use super::{
     clock::HostClock,
+    data_directory::DiskPlace,
     network::SimulatedNetwork,
-    place::DiskPlace,
     server::Phase,
     shared::{Shared, Stage},
     sockets::HostSockets,
 };
 use crate::{
+    coverage::Mark,
     crypto::{
         entropy::{ProcessStart, SeededEntropy},
         keys::SeededKeyMaker,
         registry::KeyRegistry,
     },
     disk::Disk,
-    marks::Mark,
     trace::{Detail, Kind, Life},
     workloads,
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::shared::{Counts, Shared, Violation};
-use crate::{marks::Mark, trace::LAST_EVENTS};
+use crate::{coverage::Mark, trace::LAST_EVENTS};
 
 /// What a run came to, as the process of one seed tells it to the runner.
 #[derive(Clone, Debug, Serialize, Deserialize)]

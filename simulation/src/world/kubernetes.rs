@@ -9,7 +9,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_integrations::platform::api::{ApiAnswer, ApiClient, ApiServers, Asked};
+use carrack_integrations::auth::http_client::{ApiAnswer, ApiClient, ApiServers, Asked};
 use futures::future::{BoxFuture, FutureExt};
 use rand::RngExt;
 use serde_json::{Value, json};

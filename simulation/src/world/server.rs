@@ -17,7 +17,9 @@ use carrack_base::{
     tls::tap::Taps,
 };
 use carrack_daemon::server::{
-    ServerPorts, context::Context, federation_token::FederationTokenText, join_token::JoinTokenText,
+    ServerPorts,
+    context::Context,
+    enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
 };
 use carrack_proto::stored::{
     self, Kind as StoredKind,
@@ -33,7 +35,8 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    clock::HostClock, kubernetes::SimulatedApiServers, network::SimulatedNetwork, place::DiskPlace, shared::Shared,
+    clock::HostClock, data_directory::DiskPlace, kubernetes::SimulatedApiServers, network::SimulatedNetwork,
+    shared::Shared,
 };
 use crate::{
     crypto::{
@@ -48,7 +51,7 @@ use crate::{
     disk::Disk,
     invariants::{
         Observer,
-        seen::{Said, Seen},
+        observations::{Said, Seen},
     },
     trace::{Detail, Kind, Life},
 };

@@ -18,10 +18,10 @@ use super::{
     server::Server,
 };
 use crate::{
+    coverage::{Mark, Marks},
     disk::Disk,
     faults::{Action, Step},
-    invariants::seen::Seen,
-    marks::{Mark, Marks},
+    invariants::observations::Seen,
     random::Seed,
     scenario::Scenario,
     trace::{Detail, Event, Keep, Kind, Trace},

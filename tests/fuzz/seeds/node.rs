@@ -12,7 +12,7 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_base::jwt::{document, jwk, svid};
-use carrack_daemon::server::{
+use carrack_daemon::server::enroll::{
     agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
 };
 use carrack_fuzz::{LOGIN_CLAIMS, NOW, TestSigner, trust_domain};

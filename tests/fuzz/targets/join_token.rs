@@ -3,7 +3,7 @@
 #![no_main]
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_daemon::server::{
+use carrack_daemon::server::enroll::{
     agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
 };
 use carrack_fuzz::accepted;

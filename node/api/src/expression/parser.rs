@@ -1,6 +1,6 @@
 //! Parses expressions.
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 use regex::Regex;
 
 use super::{BadExpression, Expression, Node, Selector, Test, escapes, pattern::Budget};

@@ -1,6 +1,6 @@
 //! Compiles the patterns of `matches`, with the meaning that Go gives them and at a bounded cost.
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 use regex::{Regex, RegexBuilder};
 
 /// The largest compiled size of one pattern.

@@ -1,8 +1,8 @@
 //! `Agents`: an agent is admitted with its token, gets its own certificates, and follows what concerns its workloads.
 
-mod look_ups;
-mod readable;
+mod readable_intentions;
 mod stream;
+mod token_lookups;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use carrack_authority::{
 };
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
 use carrack_daemon::server::{
-    agents::bundle,
+    agent_feed::shared_messages::bundle,
     context::Context,
-    desk::{DnsNames, Granted, IssueRequest},
-    task::PROPOSE_WITHIN,
+    issuance::service::{DnsNames, Granted, IssueRequest},
+    reconciler::PROPOSE_WITHIN,
 };
 use carrack_proto::{
     agent::{
@@ -40,7 +40,7 @@ use super::certificates::{LOOK_UP_WITHIN, LOOK_UPS_MAX, status};
 use crate::{
     http::{
         Edge,
-        callers::{HostProgram, log_in_program},
+        unix::{HostProgram, log_in_program},
     },
     rpcs::{Answers, rpcs},
 };

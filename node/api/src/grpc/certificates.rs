@@ -11,8 +11,8 @@ use carrack_authority::{
 use carrack_base::tls::peer::PeerIdentity;
 use carrack_daemon::server::{
     context::Context,
-    desk::{DnsNames, ERROR_CODE, Granted, HALT_UNKNOWN, IssueError, IssueRequest, NO_ROOM},
     error_reason::ERROR_REASON,
+    issuance::service::{DnsNames, ERROR_CODE, Granted, HALT_UNKNOWN, IssueError, IssueRequest, NO_ROOM},
 };
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
 use carrack_raft::{AppliedState, error_chain::chain_of};
@@ -23,7 +23,7 @@ use tonic::{
 };
 
 use super::agents::process_of;
-use crate::{http::parameters::parse_uuid, rpcs::rpcs};
+use crate::{http::request::parameters::parse_uuid, rpcs::rpcs};
 
 /// The most tokens at a time that are looked for at the leader: strangers with random UUIDs cost a round trip each.
 pub(super) const LOOK_UPS_MAX: usize = 64;

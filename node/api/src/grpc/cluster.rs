@@ -15,8 +15,8 @@ use carrack_authority::{
 use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
 use carrack_daemon::server::{
     context::Context,
-    reports::{has_recorded_key, server_report},
-    task::PROPOSE_WITHIN,
+    monitoring::reports::{has_recorded_key, server_report},
+    reconciler::PROPOSE_WITHIN,
 };
 use carrack_proto::server::{
     FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest, ReportResponse, cluster_server,

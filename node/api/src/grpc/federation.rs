@@ -6,11 +6,11 @@ use carrack_authority::{
     Command, Rejection, State,
     acl::token::federation_secret_digest,
     federation::{AdmitDatacenter, DatacenterFacts},
-    given::Given,
+    redacted::Given,
     spiffe::Name,
 };
 use carrack_base::log;
-use carrack_daemon::server::{context::Context, task::PROPOSE_WITHIN};
+use carrack_daemon::server::{context::Context, reconciler::PROPOSE_WITHIN};
 use carrack_proto::{
     convert::wan::{der_from_wire, der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, JoinFederationResponse, WelcomeRequest, WelcomeResponse, federation_server},

@@ -10,29 +10,33 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
-use carrack_authority::{Rejection, State, given::Given, spiffe::Name};
+use carrack_authority::{Rejection, State, redacted::Given, spiffe::Name};
 use carrack_base::{log, tls::peer::Place};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::{
-    access::{Caller, Right, Variable, namespace_of},
-    answer, body, bundles,
-    call::{Call, NamespaceUse, Route, of_read},
-    edge::{Edge, Listener},
+    ca::{jwt_svids, trust_bundles},
     error::{HttpError, RETRY_AFTER, Unread},
-    forward::Passage,
-    health, not_here,
-    parameters::{Consistency, Parameters},
-    rebinding::{is_loopback, refuse_foreign_name, refuse_web_pages},
+    forwarding::outbound::Passage,
+    operator::health,
+    request::{
+        authorization::{Caller, Right, Variable, namespace_of},
+        body,
+        context::{Call, NamespaceUse, Route, of_read},
+        dns_rebinding::{is_loopback, refuse_foreign_name, refuse_web_pages},
+        parameters::{Consistency, Parameters},
+    },
+    response,
     routes::{BOOTSTRAP, ROUTES, is_vaults},
-    svids, vault,
+    state::{Edge, Listener},
+    unsupported, vault,
 };
 
 /// How long a token that this server does not know may be looked for at the leader.
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(2);
 
 /// What the listener for other trust domains serves.
-const PUBLISHED: [&str; 3] = [bundles::BUNDLE, svids::CONFIGURATION, svids::KEYS];
+const PUBLISHED: [&str; 3] = [trust_bundles::BUNDLE, jwt_svids::CONFIGURATION, jwt_svids::KEYS];
 
 /// What a removed server still answers: the rest it would answer from the state that it had.
 const TELLS_REMOVAL: [&str; 5] = ["/livez", "/readyz", "/metrics", "/v1/agent/metrics", "/v1/carrack/status"];
@@ -78,7 +82,7 @@ fn respond(
     let is_vaults = routes.as_ref().is_some_and(|routes| routes[0].is_vaults);
     let admitting = match routes {
         Some(routes) => Ok(Box::pin(admit(edge, listener, routes, request))),
-        None => Err(not_here::explain(request.uri().path()).before_body(&Unread::of(&request))),
+        None => Err(unsupported::explain(request.uri().path()).before_body(&Unread::of(&request))),
     };
     async move {
         let answered = match admitting {
@@ -89,7 +93,7 @@ fn respond(
             log(&method, path, &error);
             if is_vaults { vault::refusal(error) } else { error.into_response() }
         });
-        answer::add_default_policy(&mut response);
+        response::add_default_policy(&mut response);
         response
     }
 }

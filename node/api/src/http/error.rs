@@ -10,20 +10,20 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use carrack_authority::{
-    given::Given,
     outcome::Rejection,
+    redacted::Given,
     stable_text::{
         ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BOOTSTRAP_NOT_LOCAL, HALTED, INTENTION_NOT_FOUND, NO_LEADER,
         NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
     },
 };
 use carrack_daemon::server::{
-    desk,
     error_reason::{ERROR_REASON, ErrorReason},
+    issuance::service,
 };
 
 /// The header with the stable machine code of an error.
-pub const ERROR_CODE: HeaderName = HeaderName::from_static(desk::ERROR_CODE);
+pub const ERROR_CODE: HeaderName = HeaderName::from_static(service::ERROR_CODE);
 /// How long a client should wait before it asks a busy server again, unless something better is known.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The same where somebody has to make room on a disk first.
@@ -199,8 +199,8 @@ impl HttpError {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
             Self::Halted => (StatusCode::SERVICE_UNAVAILABLE, "halted"),
-            Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, desk::HALT_UNKNOWN),
-            Self::NoRoom(_) => (StatusCode::SERVICE_UNAVAILABLE, desk::NO_ROOM),
+            Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, service::HALT_UNKNOWN),
+            Self::NoRoom(_) => (StatusCode::SERVICE_UNAVAILABLE, service::NO_ROOM),
             Self::Rejected(rejection) => of_rejection(rejection),
             Self::NoPath(_) => (StatusCode::INTERNAL_SERVER_ERROR, "no_path_to_datacenter"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),

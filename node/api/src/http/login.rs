@@ -1,19 +1,19 @@
 //! Login: a workload shows what its platform has signed for it, and gets a token for what the binding rules say.
 
 pub(super) mod agent;
-mod asked;
+pub(super) mod auth_methods;
 pub(super) mod binding;
-pub mod callers;
+pub(super) mod binding_rules;
+pub(super) mod dry_run;
 pub(super) mod jwt;
 pub(super) mod keys;
 mod kubernetes;
-pub(super) mod methods;
 pub(super) mod namespace_references;
-mod platform;
-pub(super) mod rules;
+mod selector_fields;
 pub(super) mod selectors;
-pub(super) mod trial;
+pub mod unix;
 pub(super) mod vault;
+mod verifier;
 
 use axum::{
     http::{HeaderName, HeaderValue},
@@ -22,12 +22,12 @@ use axum::{
 use carrack_authority::{
     State,
     acl::{AccessorId, Token, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
-    given::Given,
     id::Revision,
     login::AuthMethod,
+    redacted::Given,
     spiffe::Name,
 };
-use carrack_integrations::platform::kubernetes::{
+use carrack_integrations::auth::kubernetes::{
     TOKEN_BYTES_MAX,
     account::{Account, DESCRIPTION},
 };
@@ -36,17 +36,21 @@ use uuid::Uuid;
 
 use self::{
     binding::Granted,
-    platform::{Platform, Proof},
-    trial::{Tried, nothing_given, tried},
+    dry_run::{Tried, nothing_given, tried},
+    verifier::{Platform, Proof},
 };
 use super::{
-    acl_draft::with_namespace,
-    acl_tokens::{answer_new, make_new},
-    call::{Call, View},
+    acl::{
+        token_request::with_namespace,
+        tokens::{answer_new, make_new},
+    },
     error::HttpError,
-    fields::Fields,
-    uuids::random_uuid,
-    write_authorization::parse_namespace,
+    request::{
+        context::{Call, View},
+        json_fields::Fields,
+        uuids::random_uuid,
+        write_authorization::parse_namespace,
+    },
 };
 
 /// The longest `Meta` of a login: it is the rest of the description of its token.
@@ -120,7 +124,7 @@ fn named_method(name: Option<&str>) -> Result<Name, HttpError> {
 }
 
 fn method_of<'a>(state: &'a State, name: &Name) -> Result<&'a AuthMethod, HttpError> {
-    let method = state.logins().method(name).map(|method| &**method).or_else(|| callers::built_in(name));
+    let method = state.logins().method(name).map(|method| &**method).or_else(|| unix::built_in(name));
     method.ok_or_else(|| HttpError::NoAuthMethod(name.to_string()))
 }
 

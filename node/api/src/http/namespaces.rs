@@ -9,8 +9,8 @@ use carrack_authority::{
         Namespace, Role, RoleId,
         namespace::{Deletion, record_name},
     },
-    given::Given,
     id::Revision,
+    redacted::Given,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_base::log;
@@ -18,14 +18,19 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{
-    access::Need,
-    acl_links::{Link, links, policies, roles},
-    acl_shapes::{self, policy_links, role_links},
-    call::{Call, View},
+    acl::{
+        json,
+        json::{policy_links, role_links},
+        links::{Link, links, policies, roles},
+    },
     error::HttpError,
-    fields::Fields,
     login::namespace_references,
-    uuids::random_uuid,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        json_fields::Fields,
+        uuids::random_uuid,
+    },
 };
 
 /// A namespace as Consul's JSON has it.
@@ -51,8 +56,8 @@ struct NamespaceEntry {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Defaults {
-    policy_defaults: Vec<acl_shapes::Link>,
-    role_defaults: Vec<acl_shapes::Link>,
+    policy_defaults: Vec<json::Link>,
+    role_defaults: Vec<json::Link>,
 }
 
 impl NamespaceEntry {

@@ -5,21 +5,32 @@ use axum::http::Method;
 use carrack_authority::federation::Table;
 
 use super::{
-    access::Right::{
-        self, AclRead, AclReadWithin, AclWrite, AclWriteWithin, AgentRead, AnyToken, IntentionRead, IntentionWrite,
-        NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public, ServiceWrite,
+    acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, tokens},
+    ca::{
+        compromise, configuration, dns_names, issuance_log, jwt_svids, leaves, revoked_issuers, root_csr, root_export,
+        roots, rotation, server_ca, sign, status as ca_status, trust_bundles,
     },
-    acl_bootstrap, acl_policies, acl_questions, acl_replication, acl_roles, acl_templates, acl_tokens, agent, agents,
-    authorize, body, bundles, ca_configuration, ca_roots, ca_status,
-    call::{Handler, PassedOn},
-    clock, cluster, compromise, config_entries, federation, health, intention_writes, intentions, issuance, issuers,
-    leaves,
-    login::{self, methods, rules, trial},
-    members, namespaces, root_requests, rotation, sealed_root, server_ca, service_names, sign, status, svids, traffic,
-    unused_tokens, upgrade, vault,
+    embedded_agent,
+    intention::{authorize, config_entries, reads, traffic, writes},
+    login,
+    login::{auth_methods, binding_rules, dry_run},
+    namespaces,
+    operator::{agents, clock, federation, health, members, one_time_tokens, raft, status, upgrade},
+    request::{
+        authorization::{
+            Right,
+            Right::{
+                AclRead, AclReadWithin, AclWrite, AclWriteWithin, AgentRead, AnyToken, IntentionRead, IntentionWrite,
+                NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public, ServiceWrite,
+            },
+        },
+        body,
+        context::{Handler, PassedOn},
+    },
+    vault,
 };
 
-pub use super::call::{NamespaceUse, Route};
+pub use super::request::context::{NamespaceUse, Route};
 
 /// Creates the first management token; only on the machine of a server.
 pub const BOOTSTRAP: &str = "/v1/acl/bootstrap";
@@ -226,13 +237,13 @@ const AUTHORIZE: &[&str] = &["service:write", "intention:read"];
 /// The table.
 pub static ROUTES: &[Route] = &[
     // Consul's: the CA.
-    get("/v1/connect/ca/roots", Public, |call| Box::pin(ca_roots::read(call))).any_namespace(),
-    get("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(ca_configuration::read(call))).any_namespace(),
-    put("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(ca_configuration::write(call)))
+    get("/v1/connect/ca/roots", Public, |call| Box::pin(roots::read(call))).any_namespace(),
+    get("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::read(call))).any_namespace(),
+    put("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::write(call)))
         .writes(Table::Ca)
-        .passes_on(ca_configuration::passed_on),
-    get("/v1/agent/connect/ca/roots", Public, |call| Box::pin(ca_roots::read_as_agent(call))).any_namespace().here(),
-    get("/v1/agent/connect/ca/leaf/{service}", ServiceWrite, |call| Box::pin(agent::leaf(call))).here(),
+        .passes_on(configuration::passed_on),
+    get("/v1/agent/connect/ca/roots", Public, |call| Box::pin(roots::read_as_agent(call))).any_namespace().here(),
+    get("/v1/agent/connect/ca/leaf/{service}", ServiceWrite, |call| Box::pin(embedded_agent::leaf(call))).here(),
     post("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::answer(call)))
         .scoped()
         .here()
@@ -242,40 +253,39 @@ pub static ROUTES: &[Route] = &[
         .scoped()
         .here()
         .needs(AUTHORIZE),
-    get("/v1/agent/self", AnyToken, |call| Box::pin(agent::about(call))).any_namespace().here(),
+    get("/v1/agent/self", AnyToken, |call| Box::pin(embedded_agent::about(call))).any_namespace().here(),
     get("/v1/agent/metrics", AgentRead, |call| Box::pin(health::agent_metrics(call))).any_namespace().here(),
     // Consul's: tokens and policies.
-    put(BOOTSTRAP, Public, |call| Box::pin(acl_bootstrap::bootstrap(call))).writes(Table::Tokens),
-    get("/v1/acl/tokens", AclReadWithin, |call| Box::pin(acl_tokens::list(call))).lists(TOKENS),
-    put("/v1/acl/token", AclWriteWithin, |call| Box::pin(acl_tokens::create(call))).writes(Table::Tokens),
-    get("/v1/acl/token/self", AnyToken, |call| Box::pin(acl_tokens::read_own(call))).any_namespace(),
-    get("/v1/acl/token/{accessor}", AclReadWithin, |call| Box::pin(acl_tokens::read(call))),
-    put("/v1/acl/token/{accessor}", AclWriteWithin, |call| Box::pin(acl_tokens::update(call))).writes(Table::Tokens),
-    delete("/v1/acl/token/{accessor}", AclWriteWithin, |call| Box::pin(acl_tokens::delete(call))).writes(Table::Tokens),
-    put("/v1/acl/token/{accessor}/clone", AclWriteWithin, |call| Box::pin(acl_tokens::clone(call)))
-        .writes(Table::Tokens),
-    get("/v1/acl/policies", AclReadWithin, |call| Box::pin(acl_policies::list(call))).lists(POLICIES),
-    put_policy("/v1/acl/policy", |call| Box::pin(acl_policies::create(call))),
-    get("/v1/acl/policy/{id}", AclReadWithin, |call| Box::pin(acl_policies::read(call))),
-    put_policy("/v1/acl/policy/{id}", |call| Box::pin(acl_policies::update(call))),
-    delete("/v1/acl/policy/{id}", AclWriteWithin, |call| Box::pin(acl_policies::delete(call))).writes(Table::Policies),
-    get("/v1/acl/policy/name/{name}", AclReadWithin, |call| Box::pin(acl_policies::read_by_name(call))),
-    get("/v1/acl/roles", AclReadWithin, |call| Box::pin(acl_roles::list(call))).lists(ROLES),
-    put("/v1/acl/role", AclWriteWithin, |call| Box::pin(acl_roles::create(call))).writes(Table::Policies),
-    get("/v1/acl/role/{id}", AclReadWithin, |call| Box::pin(acl_roles::read(call))),
-    put("/v1/acl/role/{id}", AclWriteWithin, |call| Box::pin(acl_roles::update(call))).writes(Table::Policies),
-    delete("/v1/acl/role/{id}", AclWriteWithin, |call| Box::pin(acl_roles::delete(call))).writes(Table::Policies),
-    get("/v1/acl/role/name/{name}", AclReadWithin, |call| Box::pin(acl_roles::read_by_name(call))),
-    post("/v1/internal/acl/authorize", AnyToken, |call| Box::pin(acl_questions::answer(call))).scoped(),
-    post("/v1/acl/authorize", AnyToken, |call| Box::pin(acl_questions::answer(call))).scoped(),
-    get("/v1/acl/templated-policies", AclReadWithin, |call| Box::pin(acl_templates::list(call))),
-    get("/v1/acl/templated-policy/name/{name}", AclReadWithin, |call| Box::pin(acl_templates::read(call))),
-    get("/v1/acl/templated-policy/name/builtin/{name}", AclReadWithin, |call| Box::pin(acl_templates::read(call))),
-    post("/v1/acl/templated-policy/preview/{name}", AclReadWithin, |call| Box::pin(acl_templates::preview(call))),
+    put(BOOTSTRAP, Public, |call| Box::pin(bootstrap::bootstrap(call))).writes(Table::Tokens),
+    get("/v1/acl/tokens", AclReadWithin, |call| Box::pin(tokens::list(call))).lists(TOKENS),
+    put("/v1/acl/token", AclWriteWithin, |call| Box::pin(tokens::create(call))).writes(Table::Tokens),
+    get("/v1/acl/token/self", AnyToken, |call| Box::pin(tokens::read_own(call))).any_namespace(),
+    get("/v1/acl/token/{accessor}", AclReadWithin, |call| Box::pin(tokens::read(call))),
+    put("/v1/acl/token/{accessor}", AclWriteWithin, |call| Box::pin(tokens::update(call))).writes(Table::Tokens),
+    delete("/v1/acl/token/{accessor}", AclWriteWithin, |call| Box::pin(tokens::delete(call))).writes(Table::Tokens),
+    put("/v1/acl/token/{accessor}/clone", AclWriteWithin, |call| Box::pin(tokens::clone(call))).writes(Table::Tokens),
+    get("/v1/acl/policies", AclReadWithin, |call| Box::pin(policies::list(call))).lists(POLICIES),
+    put_policy("/v1/acl/policy", |call| Box::pin(policies::create(call))),
+    get("/v1/acl/policy/{id}", AclReadWithin, |call| Box::pin(policies::read(call))),
+    put_policy("/v1/acl/policy/{id}", |call| Box::pin(policies::update(call))),
+    delete("/v1/acl/policy/{id}", AclWriteWithin, |call| Box::pin(policies::delete(call))).writes(Table::Policies),
+    get("/v1/acl/policy/name/{name}", AclReadWithin, |call| Box::pin(policies::read_by_name(call))),
+    get("/v1/acl/roles", AclReadWithin, |call| Box::pin(roles::list(call))).lists(ROLES),
+    put("/v1/acl/role", AclWriteWithin, |call| Box::pin(roles::create(call))).writes(Table::Policies),
+    get("/v1/acl/role/{id}", AclReadWithin, |call| Box::pin(roles::read(call))),
+    put("/v1/acl/role/{id}", AclWriteWithin, |call| Box::pin(roles::update(call))).writes(Table::Policies),
+    delete("/v1/acl/role/{id}", AclWriteWithin, |call| Box::pin(roles::delete(call))).writes(Table::Policies),
+    get("/v1/acl/role/name/{name}", AclReadWithin, |call| Box::pin(roles::read_by_name(call))),
+    post("/v1/internal/acl/authorize", AnyToken, |call| Box::pin(permission_checks::answer(call))).scoped(),
+    post("/v1/acl/authorize", AnyToken, |call| Box::pin(permission_checks::answer(call))).scoped(),
+    get("/v1/acl/templated-policies", AclReadWithin, |call| Box::pin(templated_policies::list(call))),
+    get("/v1/acl/templated-policy/name/{name}", AclReadWithin, |call| Box::pin(templated_policies::read(call))),
+    get("/v1/acl/templated-policy/name/builtin/{name}", AclReadWithin, |call| Box::pin(templated_policies::read(call))),
+    post("/v1/acl/templated-policy/preview/{name}", AclReadWithin, |call| Box::pin(templated_policies::preview(call))),
     post("/v1/acl/templated-policy/preview/builtin/{name}", AclReadWithin, |call| {
-        Box::pin(acl_templates::preview(call))
+        Box::pin(templated_policies::preview(call))
     }),
-    get("/v1/acl/replication", Public, |call| Box::pin(acl_replication::read(call))).any_namespace(),
+    get("/v1/acl/replication", Public, |call| Box::pin(replication::read(call))).any_namespace(),
     // Consul's: namespaces. Which, the request says: the handlers look at the right to that.
     get("/v1/namespaces", AnyToken, |call| Box::pin(namespaces::list(call))).any_namespace(),
     put("/v1/namespace", AnyToken, |call| Box::pin(namespaces::create(call)))
@@ -289,52 +299,52 @@ pub static ROUTES: &[Route] = &[
     // Consul's: who gets a token for what his platform says of him.
     post("/v1/acl/login", Public, |call| Box::pin(login::login(call))).scoped(),
     post("/v1/acl/logout", AnyToken, |call| Box::pin(login::logout(call))).any_namespace(),
-    get("/v1/acl/auth-methods", AclRead, |call| Box::pin(methods::list(call))).lists(METHODS),
-    put("/v1/acl/auth-method", AclWrite, |call| Box::pin(methods::put(call))).takes(body::POLICY_BODY_BYTES_MAX),
-    get("/v1/acl/auth-method/{name}", AclRead, |call| Box::pin(methods::read(call))),
-    put("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(methods::update(call)))
+    get("/v1/acl/auth-methods", AclRead, |call| Box::pin(auth_methods::list(call))).lists(METHODS),
+    put("/v1/acl/auth-method", AclWrite, |call| Box::pin(auth_methods::put(call))).takes(body::POLICY_BODY_BYTES_MAX),
+    get("/v1/acl/auth-method/{name}", AclRead, |call| Box::pin(auth_methods::read(call))),
+    put("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(auth_methods::update(call)))
         .takes(body::POLICY_BODY_BYTES_MAX),
-    delete("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(methods::delete(call))),
-    get("/v1/acl/binding-rules", AclRead, |call| Box::pin(rules::list(call))).lists(RULES),
-    put("/v1/acl/binding-rule", AclWrite, |call| Box::pin(rules::create(call))),
-    get("/v1/acl/binding-rule/{id}", AclRead, |call| Box::pin(rules::read(call))),
-    put("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(rules::update(call))),
-    delete("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(rules::delete(call))),
-    post("/v1/carrack/acl/binding-test", AclRead, |call| Box::pin(trial::test(call))),
+    delete("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(auth_methods::delete(call))),
+    get("/v1/acl/binding-rules", AclRead, |call| Box::pin(binding_rules::list(call))).lists(RULES),
+    put("/v1/acl/binding-rule", AclWrite, |call| Box::pin(binding_rules::create(call))),
+    get("/v1/acl/binding-rule/{id}", AclRead, |call| Box::pin(binding_rules::read(call))),
+    put("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(binding_rules::update(call))),
+    delete("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(binding_rules::delete(call))),
+    post("/v1/carrack/acl/binding-test", AclRead, |call| Box::pin(dry_run::test(call))),
     // Consul's: intentions. Whose, the request says: the handlers look at the right to that.
-    get("/v1/connect/intentions", AnyToken, |call| Box::pin(intentions::list(call))).scoped().lists(INTENTIONS),
-    post("/v1/connect/intentions", AnyToken, |call| Box::pin(intention_writes::create(call)))
+    get("/v1/connect/intentions", AnyToken, |call| Box::pin(reads::list(call))).scoped().lists(INTENTIONS),
+    post("/v1/connect/intentions", AnyToken, |call| Box::pin(writes::create(call)))
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions)
         .takes(body::INTENTION_BODY_BYTES_MAX),
-    get("/v1/connect/intentions/match", AnyToken, |call| Box::pin(intentions::matching(call)))
+    get("/v1/connect/intentions/match", AnyToken, |call| Box::pin(reads::matching(call)))
         .scoped()
         .needs(&["intention:read"]),
-    get("/v1/connect/intentions/check", AnyToken, |call| Box::pin(intentions::check(call)))
+    get("/v1/connect/intentions/check", AnyToken, |call| Box::pin(reads::check(call)))
         .scoped()
         .needs(&["service:read"]),
-    get("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(intentions::read_exact(call)))
+    get("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(reads::read_exact(call)))
         .scoped()
         .needs(&["intention:read"]),
-    put("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(intention_writes::put_exact(call)))
+    put("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(writes::put_exact(call)))
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions)
         .takes(body::INTENTION_BODY_BYTES_MAX),
-    delete("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(intention_writes::delete_exact(call)))
+    delete("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(writes::delete_exact(call)))
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions),
-    get("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(intentions::read(call)))
+    get("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(reads::read(call)))
         .scoped()
         .needs(&["intention:read"]),
-    put("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(intention_writes::update(call)))
+    put("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(writes::update(call)))
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions)
         .takes(body::INTENTION_BODY_BYTES_MAX),
-    delete("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(intention_writes::delete(call)))
+    delete("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(writes::delete(call)))
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions),
@@ -348,11 +358,11 @@ pub static ROUTES: &[Route] = &[
     delete("/v1/config/service-intentions/{name}", IntentionWrite, |call| Box::pin(config_entries::delete(call)))
         .writes(Table::Intentions),
     // Consul's: the servers.
-    get("/v1/status/leader", Public, |call| Box::pin(cluster::leader(call))).any_namespace(),
-    get("/v1/status/peers", Public, |call| Box::pin(cluster::peers(call))).any_namespace(),
-    get("/v1/catalog/datacenters", Public, |call| Box::pin(cluster::datacenters(call))).any_namespace(),
-    get("/v1/agent/members", AnyToken, |call| Box::pin(cluster::gossip_members(call))).any_namespace(),
-    get("/v1/operator/raft/configuration", OperatorRead, |call| Box::pin(cluster::raft_configuration(call)))
+    get("/v1/status/leader", Public, |call| Box::pin(raft::leader(call))).any_namespace(),
+    get("/v1/status/peers", Public, |call| Box::pin(raft::peers(call))).any_namespace(),
+    get("/v1/catalog/datacenters", Public, |call| Box::pin(raft::datacenters(call))).any_namespace(),
+    get("/v1/agent/members", AnyToken, |call| Box::pin(raft::gossip_members(call))).any_namespace(),
+    get("/v1/operator/raft/configuration", OperatorRead, |call| Box::pin(raft::raft_configuration(call)))
         .any_namespace(),
     // carrack's own.
     get("/v1/carrack/status", OperatorRead, |call| Box::pin(status::read(call))).any_namespace(),
@@ -365,15 +375,13 @@ pub static ROUTES: &[Route] = &[
     put("/v1/carrack/ca/rotation", OperatorWrite, |call| Box::pin(rotation::start(call))).writes(Table::Ca),
     put("/v1/carrack/ca/rotation/{id}", OperatorWrite, |call| Box::pin(rotation::control(call))).writes(Table::Ca),
     put("/v1/carrack/ca/rollback", OperatorWrite, |call| Box::pin(rotation::roll_back(call))).writes(Table::Ca),
-    get("/v1/carrack/ca/root-request", OperatorRead, |call| Box::pin(root_requests::read(call))).any_namespace(),
-    put("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_requests::request(call)))
+    get("/v1/carrack/ca/root-request", OperatorRead, |call| Box::pin(root_csr::read(call))).any_namespace(),
+    put("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_csr::request(call)))
         .writes(Table::Ca)
-        .passes_on(root_requests::passed_on),
-    delete("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_requests::discard(call)))
-        .writes(Table::Ca),
-    get("/v1/carrack/ca/sealed-root", OperatorWrite, |call| Box::pin(sealed_root::read(call))).any_namespace(),
-    put("/v1/carrack/ca/root-certificate", OperatorWrite, |call| Box::pin(root_requests::import(call)))
-        .writes(Table::Ca),
+        .passes_on(root_csr::passed_on),
+    delete("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_csr::discard(call))).writes(Table::Ca),
+    get("/v1/carrack/ca/sealed-root", OperatorWrite, |call| Box::pin(root_export::read(call))).any_namespace(),
+    put("/v1/carrack/ca/root-certificate", OperatorWrite, |call| Box::pin(root_csr::import(call))).writes(Table::Ca),
     put("/v1/carrack/ca/taint", OperatorWrite, |call| Box::pin(rotation::taint(call))).writes(Table::Ca),
     put("/v1/carrack/ca/root-revocation", OperatorWrite, |call| Box::pin(rotation::revoke(call))).writes(Table::Ca),
     put("/v1/carrack/ca/server-revocation", OperatorWrite, |call| Box::pin(compromise::revoke_server(call)))
@@ -395,10 +403,10 @@ pub static ROUTES: &[Route] = &[
     post("/v1/carrack/agent-login", Public, |call| Box::pin(login::agent::login(call))).any_namespace(),
     get("/v1/carrack/agents", OperatorRead, |call| Box::pin(agents::list(call))).any_namespace(),
     delete("/v1/carrack/agents/{node}", OperatorWrite, |call| Box::pin(agents::remove(call))),
-    get("/v1/carrack/unused-tokens", OperatorRead, |call| Box::pin(unused_tokens::list(call))).any_namespace(),
-    delete("/v1/carrack/unused-tokens/{id}", OperatorWrite, |call| Box::pin(unused_tokens::delete(call))),
+    get("/v1/carrack/unused-tokens", OperatorRead, |call| Box::pin(one_time_tokens::list(call))).any_namespace(),
+    delete("/v1/carrack/unused-tokens/{id}", OperatorWrite, |call| Box::pin(one_time_tokens::delete(call))),
     put("/v1/carrack/sign", AnyToken, |call| Box::pin(sign::sign(call))).any_namespace().needs(&["service:write"]),
-    get("/v1/carrack/intention/explain", AnyToken, |call| Box::pin(intentions::explain(call)))
+    get("/v1/carrack/intention/explain", AnyToken, |call| Box::pin(reads::explain(call)))
         .scoped()
         .needs(&["intention:read"]),
     put("/v1/carrack/halt", OperatorWrite, |call| Box::pin(sign::halt(call))),
@@ -406,25 +414,27 @@ pub static ROUTES: &[Route] = &[
     get("/v1/carrack/revocations", OperatorRead, |call| Box::pin(leaves::revocations(call))).any_namespace(),
     get("/v1/carrack/revocation", AnyToken, |call| Box::pin(leaves::revocation_of(call))).any_namespace(),
     put("/v1/carrack/revocation", OperatorWrite, |call| Box::pin(leaves::revoke(call))).writes(Table::Revocations),
-    get("/v1/carrack/issuer-revocations", OperatorRead, |call| Box::pin(issuers::revocations(call))).any_namespace(),
-    put("/v1/carrack/issuer-revocation", OperatorWrite, |call| Box::pin(issuers::revoke(call)))
+    get("/v1/carrack/issuer-revocations", OperatorRead, |call| Box::pin(revoked_issuers::revocations(call)))
+        .any_namespace(),
+    put("/v1/carrack/issuer-revocation", OperatorWrite, |call| Box::pin(revoked_issuers::revoke(call)))
         .writes(Table::RevokedIssuers),
-    get("/v1/carrack/service-names", OperatorRead, |call| Box::pin(service_names::list(call))).scoped(),
-    put("/v1/carrack/service-names", OperatorWrite, |call| Box::pin(service_names::change(call)))
+    get("/v1/carrack/service-names", OperatorRead, |call| Box::pin(dns_names::list(call))).scoped(),
+    put("/v1/carrack/service-names", OperatorWrite, |call| Box::pin(dns_names::change(call)))
         .scoped()
         .writes(Table::Policies),
-    put("/v1/carrack/jwt-svid", AnyToken, |call| Box::pin(svids::sign(call))).scoped().needs(&["service:write"]),
-    get("/v1/carrack/jwt-keys", OperatorRead, |call| Box::pin(svids::list(call))).any_namespace(),
-    delete("/v1/carrack/jwt-keys/{id}", OperatorWrite, |call| Box::pin(svids::revoke(call))).writes(Table::Policies),
-    get(bundles::BUNDLE, Public, |call| Box::pin(bundles::own(call))).any_namespace(),
-    get("/v1/carrack/bundles", OperatorRead, |call| Box::pin(bundles::list(call))).any_namespace(),
-    put("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(bundles::put(call)))
+    put("/v1/carrack/jwt-svid", AnyToken, |call| Box::pin(jwt_svids::sign(call))).scoped().needs(&["service:write"]),
+    get("/v1/carrack/jwt-keys", OperatorRead, |call| Box::pin(jwt_svids::list(call))).any_namespace(),
+    delete("/v1/carrack/jwt-keys/{id}", OperatorWrite, |call| Box::pin(jwt_svids::revoke(call)))
+        .writes(Table::Policies),
+    get(trust_bundles::BUNDLE, Public, |call| Box::pin(trust_bundles::own(call))).any_namespace(),
+    get("/v1/carrack/bundles", OperatorRead, |call| Box::pin(trust_bundles::list(call))).any_namespace(),
+    put("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::put(call)))
         .writes(Table::Policies)
         .takes(body::POLICY_BODY_BYTES_MAX),
-    delete("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(bundles::delete(call)))
+    delete("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::delete(call)))
         .writes(Table::Policies),
     get("/v1/carrack/edges", OperatorRead, |call| Box::pin(traffic::list(call))).scoped().lists(traffic::ROWS),
-    get("/v1/carrack/issuance", OperatorRead, |call| Box::pin(issuance::read(call))),
+    get("/v1/carrack/issuance", OperatorRead, |call| Box::pin(issuance_log::read(call))),
     // Vault's, as cert-manager's issuer and Vault's command line ask for them.
     get("/v1/sys/health", Public, |call| Box::pin(vault::health::read(call))).any_namespace().here().of_vault(),
     post("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call))).scoped().of_vault(),
@@ -439,8 +449,8 @@ pub static ROUTES: &[Route] = &[
     post("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).of_vault(),
     put("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).of_vault(),
     // OpenID's, whose clients verify JWT-SVIDs.
-    get(svids::CONFIGURATION, Public, |call| Box::pin(svids::configuration(call))).any_namespace(),
-    get(svids::KEYS, Public, |call| Box::pin(svids::keys(call))).any_namespace(),
+    get(jwt_svids::CONFIGURATION, Public, |call| Box::pin(jwt_svids::configuration(call))).any_namespace(),
+    get(jwt_svids::KEYS, Public, |call| Box::pin(jwt_svids::keys(call))).any_namespace(),
     // For monitoring: without token and without quorum.
     get("/metrics", Public, |call| Box::pin(health::metrics(call))).any_namespace().here(),
     get("/livez", Public, |call| Box::pin(health::live(call))).any_namespace().here(),

@@ -33,7 +33,7 @@ use tokio::{
 use tower::Service;
 
 use self::activity::{Activity, Watched};
-use super::health;
+use super::operator::health;
 
 /// How long the head of a request may take from its first byte.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);

@@ -15,7 +15,11 @@ use axum::{
 use serde::Serialize;
 use serde_json::json;
 
-use super::{answer::Answer, call::Call, error::HttpError, parameters::Parameters, uuids::random_uuid};
+use super::{
+    error::HttpError,
+    request::{context::Call, parameters::Parameters, uuids::random_uuid},
+    response::Answer,
+};
 
 /// The header with the token.
 pub(super) const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");

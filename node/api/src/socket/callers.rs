@@ -10,29 +10,29 @@ use std::{
 
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use carrack_base::{
+    input_file::read_text_blocking,
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
     log,
-    written_text::read_text_blocking,
 };
 use carrack_daemon::{
     agent::{
-        followed::{Followed, UnknownError},
-        link::Link,
+        server_connection::Link,
+        state_cache::{Followed, UnknownError},
     },
     server::{
-        datacenters::ForwardedRequest,
+        federation::forwarding::ForwardedRequest,
         grpc_client::{reason, within},
     },
 };
-use carrack_integrations::platform::kubernetes::TOKEN_BYTES_MAX;
+use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::RightsTold};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::http::{host::server_call::call, parameters::parse_uuid};
+use crate::http::{agent_api::forwarded_request::call, request::parameters::parse_uuid};
 
 /// The most programs whose tokens are kept: a host runs fewer.
 const CALLERS_MAX: usize = 1024;

@@ -26,7 +26,7 @@ use tokio::{
 };
 use tonic::transport::server::Connected;
 
-use super::authority::Authority;
+use super::authority_header::Authority;
 
 /// The most connections of one user: what one has too many of takes nothing from the others.
 const CONNECTIONS_OF_USER_MAX: usize = 1024;

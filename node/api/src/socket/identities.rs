@@ -9,8 +9,8 @@ use carrack_authority::{
 };
 use carrack_base::{jwt::document, local_sockets::Caller};
 use carrack_daemon::{
-    agent::{followed::HeldBundle, leaf_source::KeptLeaf},
-    server::desk::IssueError,
+    agent::{leaf_source::KeptLeaf, state_cache::HeldBundle},
+    server::issuance::service::IssueError,
 };
 use carrack_proto::convert::agent::RightsTold;
 use futures::future::select_all;
@@ -21,7 +21,7 @@ use tokio::{
 use uuid::Uuid;
 
 use super::callers::{Callers, NoIdentity};
-use crate::http::host::HostEdge;
+use crate::http::agent_api::HostEdge;
 
 /// The most services that one program may be: each has a leaf of its own in every answer.
 const SERVICES_MAX: usize = 16;

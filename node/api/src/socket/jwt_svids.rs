@@ -9,7 +9,7 @@ use carrack_base::{
     jwt::{document, jwk, svid},
     local_sockets::Caller,
 };
-use carrack_daemon::server::datacenters::ForwardedRequest;
+use carrack_daemon::server::federation::forwarding::ForwardedRequest;
 use carrack_proto::workload::{
     JwtBundlesResponse, Jwtsvid, JwtsvidRequest, ListValue, Struct, ValidateJwtsvidRequest, ValidateJwtsvidResponse,
     Value as ProtoValue, value::Kind,
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::identities::{Identities, Roots, services_of};
-use crate::http::host::server_call::call;
+use crate::http::agent_api::forwarded_request::call;
 
 /// How long a server may take to sign: its first key waits until every datacenter publishes it.
 const SIGNED_WITHIN: Duration = Duration::from_secs(15);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use carrack_base::tls::wan_port::name_datacenter;
-use carrack_daemon::server::{context::Context, reports::datacenter_report};
+use carrack_daemon::server::{context::Context, monitoring::reports::datacenter_report};
 use carrack_proto::server::{DatacenterReport, reports_server};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
-use super::{Named, REQUEST_BYTES_MAX, WanParts, peer, shares::Shares};
+use super::{Named, REQUEST_BYTES_MAX, WanParts, peer, quotas::Shares};
 use crate::{
     http::{self, Edge},
     rpcs::rpcs,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 
 /// Text that is no span of time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

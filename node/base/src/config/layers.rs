@@ -5,14 +5,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 
 use super::{
     key::{Key, LOG_VARIABLE, SEPARATOR, Schema, VARIABLE_PREFIX, is_known_variable},
     problem::{ConfigError, Problem, Source},
     validate::level,
 };
-use crate::written_text;
+use crate::input_file;
 
 /// The longest configuration file: a complete one with comments has about 4 KiB.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -192,7 +192,7 @@ fn list(key: &Key, value: &toml::Value) -> Option<String> {
 
 fn read_table(path: &Path) -> Result<toml::Table, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.into(), source };
-    let text = written_text::read_text_blocking(path, FILE_BYTES_MAX).map_err(unreadable)?;
+    let text = input_file::read_text_blocking(path, FILE_BYTES_MAX).map_err(unreadable)?;
     let syntax_error = |offset: usize, reason: String| {
         let before = text.get(..offset).unwrap_or_default();
         let line = before.matches('\n').count() + 1;

@@ -2,7 +2,7 @@
 
 use std::{fmt, io, path::PathBuf};
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 
 use crate::terminal_text::single_line;
 

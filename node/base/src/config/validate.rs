@@ -4,10 +4,10 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use carrack_authority::{
     ca_config::{BadCaConfig, CSR_LIMIT_MAX, CaConfig, INTERMEDIATE_TTL_MIN, LEAF_TTL_MIN, ROOT_TTL_MAX},
-    given::Given,
     intention::Action,
     key::KeyKind,
     partners::REFRESH_HINT_MAX,
+    redacted::Given,
     spiffe::{Name, TrustDomain},
     trust::signs_jwts,
     x509::dns_name::DnsName,

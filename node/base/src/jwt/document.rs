@@ -18,8 +18,8 @@ use super::{
     verifying_key::{VerifyingKey, decode_base64},
 };
 use crate::{
+    input_file,
     keys::public::{expect_public, expect_public_set},
-    written_text,
 };
 
 /// The maximum size of a bundle before its whitespace and ignored entries are removed.
@@ -206,7 +206,7 @@ fn parse_pem(text: &str) -> Result<Bundle, String> {
     if text.contains("PRIVATE KEY-----") {
         return Err("it contains a private key; supply only the trust domain's root certificates".into());
     }
-    let text = written_text::decode(text.as_bytes()).map_err(|error| error.to_string())?;
+    let text = input_file::decode(text.as_bytes()).map_err(|error| error.to_string())?;
     let mut bundle = Bundle::default();
     for (index, der) in pem::decode_certificates(&text).map_err(|error| error.to_string())?.into_iter().enumerate() {
         bundle.add_root(check_root(der).map_err(|reason| format!("certificate {} is unusable: {reason}", index + 1))?);

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{access::Access, contents::NamedFile};
+use super::{contents::NamedFile, permissions::Access};
 
 /// The link to the generation that counts. Kubernetes has given it this name.
 const CURRENT: &str = "..data";

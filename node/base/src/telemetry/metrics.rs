@@ -1,8 +1,8 @@
 //! The metrics of one server or agent, in a registry of its own: several can live in one process.
 
 mod alerts;
-mod host;
 mod register;
+mod workload;
 
 use std::{
     fmt,
@@ -24,10 +24,10 @@ use prometheus_client::{
 
 use self::{
     alerts::AlertMetrics,
-    host::{AgentMetrics, AgentsMetrics, HostMetrics},
     register::Register,
+    workload::{AgentMetrics, AgentsMetrics, HostMetrics},
 };
-pub use self::{alerts::AlertReading, host::AgentReading};
+pub use self::{alerts::AlertReading, workload::AgentReading};
 use super::{
     expiry::WatchedCertificate,
     labels::{

@@ -17,7 +17,7 @@ use super::{
     error::explain,
     identity::ServerIdentity,
     peer::{Acceptance, PeerRefusal, VerifiedServer},
-    rule::{PeerRule, PeerSide, Verifier},
+    peer_policy::{PeerRule, PeerSide, Verifier},
     trust::ServerTrust,
     verifier::{MemberVerifier, read_server},
     wan_trust::WanTrust,

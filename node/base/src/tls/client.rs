@@ -25,7 +25,7 @@ use super::{
     error::explain,
     identity::ServerIdentity,
     peer::{PeerRefusal, VerifiedServer},
-    rule::{PeerRule, PeerSide, Verifier},
+    peer_policy::{PeerRule, PeerSide, Verifier},
     trust::{BadRoot, anchor},
     verifier::verify_for_client,
 };

@@ -11,10 +11,10 @@ use rustls::{
 };
 
 use super::{
+    agent_key::KeyHolder,
     clock::TlsClock,
     identity::ServerIdentity,
-    key_holder::KeyHolder,
-    rule::{Admits, Verifier},
+    peer_policy::{Admits, Verifier},
 };
 
 /// SPIFFE Federation section 5 requires Mozilla's intermediate profile. All TLS 1.2 suites of rustls (ECDHE with AEAD) are in it.

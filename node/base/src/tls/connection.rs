@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use super::{counted::Admitted, guarded::Guarded, peer::PeerIdentity};
+use super::{connection_limits::Admitted, peer::PeerIdentity, revocable_connection::Guarded};
 
 /// An accepted connection: counted while it lives, with who is at its other end. tonic puts the [`PeerIdentity`] into the
 /// extensions of each request.

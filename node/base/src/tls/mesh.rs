@@ -25,7 +25,7 @@ use super::{
     config::{mutual_client, mutual_server},
     identity::{IdentityError, ServerIdentity},
     peer::PeerRefusal,
-    rule::{Admits, PeerSide},
+    peer_policy::{Admits, PeerSide},
 };
 use crate::{
     keys::server_keys::ServerCredential,

@@ -10,7 +10,7 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-pub use super::counted::Place;
+pub use super::connection_limits::Place;
 
 /// Who is at the other end: what handlers find in the extensions of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]

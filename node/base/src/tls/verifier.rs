@@ -18,7 +18,7 @@ use super::{
     clock::{timestamp, unix},
     config::signature_algorithms,
     peer::{Acceptance, PeerRefusal, VerifiedServer},
-    rule::{LiveRule, PeerRule, PeerSide},
+    peer_policy::{LiveRule, PeerRule, PeerSide},
     trust::{ServerTrust, Trust},
 };
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::{
     peer::{Acceptance, PeerRefusal, VerifiedServer},
-    rule::{LiveRule, PeerRule, PeerSide},
+    peer_policy::{LiveRule, PeerRule, PeerSide},
     verifier::{ChainVerdict, read_server, verify_chain},
     wan_trust::WanTrust,
 };

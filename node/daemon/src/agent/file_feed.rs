@@ -4,17 +4,17 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_authority::{id::Serial, key::Der, spiffe::Name};
 use carrack_base::{
+    input_file::read_text_blocking,
     leaf_files::{Contents, LeafFeed, copy_of},
-    written_text::read_text_blocking,
 };
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::{
-    followed::{Followed, UnknownError},
     leaf_cache::LeafCache,
+    state_cache::{Followed, UnknownError},
 };
-use crate::server::desk::IssueError;
+use crate::server::issuance::service::IssueError;
 
 /// How long the servers may take to tell the bundle after a start, and what a token may do.
 const TOLD_WITHIN: Duration = Duration::from_secs(10);

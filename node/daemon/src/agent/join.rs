@@ -18,10 +18,12 @@ use carrack_base::{
 use carrack_proto::agent::{JoinRequest, OwnCertificate, agents_client::AgentsClient};
 use carrack_raft::error_chain::chain_of;
 
-use super::directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, Contacts};
+use super::data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, Contacts};
 use crate::server::{
-    agent_token::AgentTokenText,
-    first_contact::{FirstContact, FirstContactError},
+    enroll::{
+        agent_token::AgentTokenText,
+        first_contact::{FirstContact, FirstContactError},
+    },
     grpc_client::within,
 };
 

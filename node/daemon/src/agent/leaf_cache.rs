@@ -25,7 +25,7 @@ use super::{
     leaf_source::{KeptLeaf, LeafSource, RootStanding},
     log_limiter::LogLimiter,
 };
-use crate::server::desk::IssueError;
+use crate::server::issuance::service::IssueError;
 
 /// The most leaves that one server keeps: about 4 KiB each, so 40 MiB.
 pub const LEAVES_MAX: usize = 10_000;

@@ -18,7 +18,7 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
     context::Context,
-    desk::{DnsNames, Granted, IssueError, IssueRequest, Issued},
+    issuance::service::{DnsNames, Granted, IssueError, IssueRequest, Issued},
 };
 
 /// The kind of the keys of kept leaves, whatever the CA's own: as Consul's agents, and every proxy takes it.

@@ -16,7 +16,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::directory::Contacts;
+use super::data_directory::Contacts;
 use crate::server::grpc_client::connect;
 
 /// The longest time by which unreachable servers delay the start.

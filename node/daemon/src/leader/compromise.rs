@@ -15,7 +15,7 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use super::server_ca::replacement;
-use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// How often it is looked again at what comes first.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);

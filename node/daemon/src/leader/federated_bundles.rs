@@ -14,14 +14,17 @@ use carrack_authority::{
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
 use carrack_base::{
-    jwt::document::{self, Bundle, SOURCE_BYTES_MAX},
+    jwt::{
+        document,
+        document::{Bundle, SOURCE_BYTES_MAX},
+    },
     log,
     tls::{
+        bundle_endpoint::{explain_request_error, foreign_client},
         clock::TlsClock,
-        foreign::{explain_request_error, foreign_client},
     },
 };
-use carrack_integrations::platform::remote::{Remote, body_of, bundle_redirects};
+use carrack_integrations::auth::endpoint::{Remote, body_of, bundle_redirects};
 use carrack_raft::{AppliedState, Replica};
 use futures::{
     StreamExt,
@@ -31,8 +34,8 @@ use futures::{
 use tokio::time::{Instant, timeout};
 
 use crate::server::{
-    bundle_troubles::{BundleTroubles, LastFetch},
-    task::{Runs, Step, StepError, Task, propose},
+    federation::bundle_fetch_status::{BundleTroubles, LastFetch},
+    reconciler::{Runs, Step, StepError, Task, propose},
 };
 
 /// The time limit of one fetch, including its redirects.

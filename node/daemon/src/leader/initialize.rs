@@ -15,7 +15,7 @@ use carrack_integrations::provider::{Providers, RootRequest, builtin::BUILTIN};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
 
 /// The name of this task in status.
 pub const INITIALIZE: &str = "initialize the CA";

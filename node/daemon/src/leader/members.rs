@@ -14,8 +14,8 @@ use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use crate::server::{
-    staying::{Staying, name},
-    task::{Runs, Step, StepError, Task, propose},
+    cluster::quorum_check::{Staying, name},
+    reconciler::{Runs, Step, StepError, Task, propose},
 };
 
 /// How often the followers' lag is looked at while nothing else changes: nobody is told when a learner has caught up.

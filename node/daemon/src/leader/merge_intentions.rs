@@ -15,7 +15,7 @@ use carrack_base::log;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
 
 /// Merges one destination after the other.
 pub struct MergeIntentionsTask {

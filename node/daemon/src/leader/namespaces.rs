@@ -10,7 +10,7 @@ use carrack_base::log;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// The shortest pause.
 const LOOK_SOON: Duration = Duration::from_secs(1);

@@ -17,7 +17,7 @@ use carrack_integrations::provider::Providers;
 use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// The shortest pause: what is waited for ends at a whole second.
 const LOOK_SOON: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use std::{
 };
 
 use carrack_authority::{WatchKey, login::AuthMethod, root::Ca, spiffe::Name, x509::pem};
-use carrack_integrations::platform::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
+use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
 use carrack_raft::AppliedState;
 use futures::{
     StreamExt,
@@ -17,7 +17,7 @@ use futures::{
 };
 use tokio::time::Instant;
 
-use crate::server::task::{ItemFailures, Runs, Step, StepError, Task};
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task};
 
 /// How often the roots are sent again that have not changed.
 const AGAIN: Duration = Duration::from_secs(600);

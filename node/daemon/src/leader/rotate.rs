@@ -17,8 +17,8 @@ use carrack_raft::{AppliedState, Replica, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
-    presence::Presence,
-    task::{Runs, Step, StepError, Task, propose},
+    cluster::absent_servers::Presence,
+    reconciler::{Runs, Step, StepError, Task, propose},
 };
 
 /// The name of this task in status.

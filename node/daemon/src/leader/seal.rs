@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
-    outside::{OutsideProvider, RequestedRoot},
+    external_ca::{OutsideProvider, RequestedRoot},
     plan::{
         renew::LOOK_AGAIN,
         seal::{Reseal, Sealed, plan},
@@ -15,7 +15,7 @@ use carrack_integrations::provider::{BuiltinProvider, SealTo};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// Keeps root keys and the settings of CA providers openable by each server, and by no other.
 pub struct SealTask {

@@ -14,8 +14,8 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
-    presence::Presence,
-    task::{Runs, Step, StepError, Task, propose},
+    cluster::absent_servers::Presence,
+    reconciler::{Runs, Step, StepError, Task, propose},
 };
 
 /// How often it is looked again at who answers.

@@ -18,7 +18,7 @@ use carrack_integrations::provider::{BuiltinProvider, IssuerToSign, Providers, b
 use carrack_raft::{AppliedState, Replica, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
 /// How long a server certificate lives: it is renewed at half of it.
 pub const SERVER_CERTIFICATE_TTL: Duration = Duration::from_secs(30 * 86_400);

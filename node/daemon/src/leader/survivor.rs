@@ -7,7 +7,7 @@ use carrack_base::{data_directory::DataDirectory, log};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::task::{Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
 
 /// When it is looked again at a directory that asks for nothing any more.
 const LOOK_AGAIN: Duration = Duration::from_secs(3600);

@@ -10,7 +10,7 @@ use axum::{
     http::{HeaderMap, header},
     routing::get,
 };
-use carrack_base::{log, telemetry::plain::Form};
+use carrack_base::{log, telemetry::prometheus_text::Form};
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge},

@@ -21,7 +21,7 @@ use carrack_base::{
 };
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
-    platform::kubernetes::Kubernetes,
+    auth::kubernetes::Kubernetes,
     provider::{BuiltinProvider, Providers},
 };
 use carrack_raft::{ReadError, Replica, ports::Entropy};
@@ -29,21 +29,19 @@ use tokio::{sync::watch, time::Instant};
 use uuid::Uuid;
 
 use super::{
-    agents::ToldToAll,
-    bundle_troubles::BundleTroubles,
-    connected::ConnectedAgents,
-    datacenters::OtherDatacenters,
-    desk::{IssuingDesk, svid::SvidDesk},
-    halt_seen::HaltSeen,
-    linkerd::Linkerd,
-    overdue_agents::OverdueAgents,
-    own_leaf::OwnLeaf,
-    presence::Presence,
-    reports::Reports,
-    search::Search,
-    silence::Silence,
-    task::Troubles,
-    topics::Topics,
+    agent_feed::{
+        connections::ConnectedAgents, overdue_agents::OverdueAgents, shared_messages::ToldToAll, topics::Topics,
+    },
+    cluster::{absent_servers::Presence, discovery::Search, peer_health::Silence},
+    federation::{bundle_fetch_status::BundleTroubles, forwarding::OtherDatacenters},
+    issuance::{
+        halt_timer::HaltSeen,
+        linkerd_identity::Linkerd,
+        listener_leaf::OwnLeaf,
+        service::{IssuingDesk, jwt_svid::SvidDesk},
+    },
+    monitoring::reports::Reports,
+    reconciler::Troubles,
 };
 
 /// Who this server is.

@@ -11,13 +11,13 @@ use carrack_base::{
         sealing::{AgeSealer, Sealer},
         secret::KeyMaker,
     },
-    machine::{MachineClock, MachineEntropy},
     network::{Network, Tcp},
     open_files::OpenFiles,
+    system::{MachineClock, MachineEntropy},
     tls::tap::Taps,
 };
 use carrack_integrations::{
-    platform::api::{ApiServers, Https},
+    auth::http_client::{ApiServers, Https},
     provider::CaProvider,
 };
 use carrack_raft::ports::{ApplyObserver, Entropy, Fatal, NamedThreads, WallClock, Workers, exit_process};

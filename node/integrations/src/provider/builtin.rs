@@ -5,10 +5,10 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use carrack_authority::{
+    external_ca::RequestedRoot,
     id::{Revision, Serial},
     key::{Der, KeyKind, Signer},
     member::{Addresses, Member},
-    outside::RequestedRoot,
     root::{Bridge, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey},
     spiffe::{Name, TrustDomain},
     state::Cluster,

@@ -4,7 +4,7 @@
 use std::{fmt, time::Duration};
 
 use carrack_authority::{
-    given::Given,
+    redacted::Given,
     root::NewRoot,
     time::span,
     x509::supplied::{SuppliedError, check_beside},

@@ -19,7 +19,7 @@ use carrack_base::{
         aws_lc::AwsLcKeyMaker, sealing::AgeSealer, secret::KeyMaker as _, server_keys::ServerKeys,
         store::MemoryKeyStore,
     },
-    machine::MachineEntropy,
+    system::MachineEntropy,
 };
 use carrack_raft::ports::Entropy as _;
 use rustls::{

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::confirmation::{Change, Confirmation};
 use crate::cli::{
+    ca::{
+        rotation::revoked_issuer_advice,
+        rotation_status::{fetch, fetch_of_primary},
+    },
     client::Client,
     error::CliError,
     output::{Format, Output, visible},
-    rotation::revoked_issuer_advice,
-    rotation_status::{fetch, fetch_of_primary},
 };
 
 const TAINT: &str = "/v1/carrack/ca/taint";

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use super::{
     CALLER, DevError, DevOptions, SERVICE,
-    place::{Dev, ENVIRONMENT, RECOVERY},
+    layout::{Dev, ENVIRONMENT, RECOVERY},
     sample::Shown,
 };
 

@@ -2,23 +2,25 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use carrack_api::http::callers::UNIX;
+use carrack_api::http::unix::UNIX;
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
     config::{self, Config, Layers, Purpose, agent::SocketSettings},
     open_files::OpenFiles,
 };
 use carrack_daemon::{
-    agent::directory::AGENT_FILE,
+    agent::data_directory::AGENT_FILE,
     server::{
-        ServerPorts, agent_token::create_agent_token, federation_token::create_federation_token,
-        join_token::create_join_token,
+        ServerPorts,
+        enroll::{
+            agent_token::create_agent_token, federation_token::create_federation_token, join_token::create_join_token,
+        },
     },
 };
 use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, Start};
 use tokio::time::{Instant, sleep};
 
-use super::{DATACENTER_STEP, DevError, FORM_WITHIN, PORT_STEP, Progress, SERVERS, place::Dev};
+use super::{DATACENTER_STEP, DevError, FORM_WITHIN, PORT_STEP, Progress, SERVERS, layout::Dev};
 
 /// How often something is looked at that is waited for.
 pub(super) const LOOK: Duration = Duration::from_millis(50);

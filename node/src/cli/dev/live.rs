@@ -3,20 +3,22 @@
 use std::{io::Write, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::machine::MachineClock;
+use carrack_base::system::MachineClock;
 use tokio::time::{Instant, sleep};
 
 use super::{
     CALLER, DevError, Progress, SERVICE,
     formation::{Datacenter, LOOK},
-    place::Dev,
+    layout::Dev,
 };
 use crate::cli::{
+    ca::{
+        rotation_status::{CaStatus, Rotation, fetch_of_primary},
+        rotation_watch::{left_lines, progress},
+    },
     client::Client,
     output::visible,
     probe::{Prober, Seen, Target, View},
-    rotation_status::{CaStatus, Rotation, fetch_of_primary},
-    rotation_watch::{left_lines, progress},
 };
 
 /// Between two reports of one phase: what is counted in it changes all the time.

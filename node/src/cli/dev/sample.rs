@@ -3,9 +3,9 @@
 
 use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
 use carrack_base::{
+    input_file::read_text_blocking,
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
     tls::workload::{Verified, Workload, shake_hands},
-    written_text::read_text_blocking,
 };
 use carrack_startup::Server;
 use serde::Deserialize;
@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 use super::{
     CALLER, DevError, FORM_WITHIN, Progress, SERVICE,
     formation::{Datacenter, LOOK, wait_until},
-    place::Dev,
+    layout::Dev,
 };
 use crate::cli::{
     files,

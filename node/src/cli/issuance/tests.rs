@@ -45,7 +45,7 @@ fn printed(sequence: u64, before: Digest) -> IssuanceRecord {
 }
 
 fn client() -> Client {
-    let arguments = super::super::connection::ConnectionArgs::default();
+    let arguments = super::super::client::connection::ConnectionArgs::default();
     Client::new(arguments.resolve(&std::collections::BTreeMap::new()).expect("it is valid")).expect("a client")
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use carrack_authority::spiffe::Name;
 
-use crate::cli::{connection::normalised, error::CliError, scope::ServiceArg};
+use crate::cli::{client::connection::normalised, error::CliError, namespace::scope::ServiceArg};
 
 /// The most workloads: every one connects to every other, and each pair has its turn within two seconds.
 pub const WORKLOADS_MAX: usize = 16;

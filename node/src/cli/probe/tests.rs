@@ -9,8 +9,8 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use carrack_api::http::answer::CONTENT_HASH;
-use carrack_base::machine::MachineClock;
+use carrack_api::http::response::CONTENT_HASH;
+use carrack_base::system::MachineClock;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::cli::connection::Connection;
+use crate::cli::client::connection::Connection;
 
 /// How long a busy machine may take until something is so.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -116,7 +116,7 @@ impl Agent {
 }
 
 fn hash_of(value: &Value) -> String {
-    carrack_api::http::answer::content_hash([value.to_string().as_bytes()])
+    carrack_api::http::response::content_hash([value.to_string().as_bytes()])
 }
 
 async fn roots_of(State(agent): State<Agent>, Query(asked): Query<Asked>) -> Response {

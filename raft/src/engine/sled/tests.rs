@@ -1,5 +1,7 @@
 //! The sled adapter: sizes, ends and damage of its parts.
 
+mod power_loss;
+
 use super::*;
 
 fn engine() -> (tempfile::TempDir, SledEngine) {
@@ -130,7 +132,8 @@ fn every_file_is_written_synchronously_or_the_engine_knows_why_not() {
     let (place, mut engine) = engine();
     engine.append(&(1..=99).map(|index| entry(index, 9000)).collect::<Vec<_>>()).unwrap();
     let files = std::fs::read_dir(place.path()).unwrap().map(|file| file.unwrap().path());
-    let are_synchronous = files.map(|path| synchronous::is_synchronous(&path).unwrap_or(false)).collect::<Vec<_>>();
+    let are_synchronous =
+        files.map(|path| synchronous_writes::is_synchronous(&path).unwrap_or(false)).collect::<Vec<_>>();
     assert!(are_synchronous.len() > 1);
     if !are_synchronous.iter().all(|is| *is) {
         let kind = file_system::kind(place.path()).unwrap();
@@ -138,10 +141,10 @@ fn every_file_is_written_synchronously_or_the_engine_knows_why_not() {
         assert_eq!(weakness.is_some(), file_system::is_in_memory(&kind), "{kind} {are_synchronous:?} {weakness:?}");
         if weakness.is_none() {
             assert!(
-                synchronous::write_synchronously(place.path()).is_err(),
+                synchronous_writes::write_synchronously(place.path()).is_err(),
                 "{kind} takes the flag, and it was not set"
             );
-            assert!(*own_syncs::IS_DONE.lock().unwrap(), "nothing orders the writes on {kind}");
+            assert!(*fsync_fallback::IS_DONE.lock().unwrap(), "nothing orders the writes on {kind}");
         }
     }
 }

@@ -6,10 +6,11 @@ use rand::RngExt;
 
 use super::{Active, Cure, Injector, Sim, disks::healthy};
 use crate::{
-    marks::Mark,
+    coverage::Mark,
     trace::{Detail, Kind},
+    world,
     world::{
-        self, PRIMARY, Power,
+        PRIMARY, Power,
         server::{Phase, Server},
         shared::Job,
     },

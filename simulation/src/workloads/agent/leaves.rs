@@ -16,13 +16,13 @@ use rand::{RngExt, seq::IndexedRandom};
 use super::{Beside, get};
 use crate::{
     client::{Answer, Client, Lost},
+    coverage::Mark,
     crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
     invariants::{
         every_live_leaf_verifies::verify_twice,
+        observations::{Seen, Told},
         received::{differs, nests},
-        seen::{Seen, Told},
     },
-    marks::Mark,
     trace::Kind,
     workloads::{Leaf, handshake::LeafKey, issue::identity_of},
     world::{agent::AgentHost, shared::Shared},

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     client::{Answer, Call, channel},
-    marks::Mark,
+    coverage::Mark,
     trace::{Detail, Kind},
     workloads::issue::identity_of,
     world::{agent::SOCKET, shared::Shared},

@@ -14,11 +14,11 @@ use tokio::{
 
 use super::{Beside, programs::programs, revoked_upstream};
 use crate::{
+    coverage::Mark,
     invariants::{
         decision::Decisions,
-        seen::{Question, Seen, Told},
+        observations::{Question, Seen, Told},
     },
-    marks::Mark,
     trace::Kind,
     world::{
         agent::{AgentHost, SOCKET},

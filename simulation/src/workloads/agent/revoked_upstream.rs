@@ -26,7 +26,7 @@ use tokio::{
 use super::{ANSWER_WITHIN, Beside, leaves::now_of, programs::ask, proxies::ASKED_AGAIN_MICROS};
 use crate::{
     client::{Answer, Call, Client},
-    invariants::seen::{Seen, Told},
+    invariants::observations::{Seen, Told},
     trace::Kind,
     workloads::any_server,
     world::network::SimulatedRelayNetwork,

@@ -10,8 +10,8 @@ use tokio::time::sleep;
 use super::{Beside, get, leaves};
 use crate::{
     client::{Answer, Call, Client},
-    invariants::seen::{Seen, Told},
-    marks::Mark,
+    coverage::Mark,
+    invariants::observations::{Seen, Told},
     trace::Kind,
     workloads::{ANSWER_WITHIN, any_server},
 };

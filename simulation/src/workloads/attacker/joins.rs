@@ -13,7 +13,7 @@ use carrack_base::{
         clock::TlsClock,
     },
 };
-use carrack_daemon::server::{join_token::JoinTokenText, token_text::SECRET_BYTES};
+use carrack_daemon::server::enroll::{join_token::JoinTokenText, token_format::SECRET_BYTES};
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
 use futures::FutureExt;
 use rand::{Rng, RngExt, seq::IndexedRandom};
@@ -24,8 +24,8 @@ use tonic::{Code, Status};
 use super::{Attacker, TRY_WITHIN};
 use crate::{
     client::{Call, channel},
+    coverage::Mark,
     crypto::{entropy::ProcessStart, registry::KeyRegistry, sealer::SeededSealer},
-    marks::Mark,
     workloads::{ANSWER_WITHIN, ATTACKER, LOOK},
     world::network::SimulatedNetwork,
 };

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use super::{Attacker, TRY_WITHIN, blind::client};
 use crate::{
     client::channel,
-    marks::Mark,
+    coverage::Mark,
     workloads::{
         ANSWER_WITHIN,
         handshake::{LeafKey, certified},

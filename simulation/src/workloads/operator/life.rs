@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::put;
 use crate::{
     client::{Answer, Call, Client},
-    marks::Mark,
+    coverage::Mark,
     random::Stream,
     trace::Kind,
     workloads::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::Asked},

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 use super::{ANSWER_WITHIN, Worker, ask_for_leaf};
 use crate::{
     client::{Answer, Call, Client},
-    invariants::seen::{Seen, Told},
-    marks::Mark,
+    coverage::Mark,
+    invariants::observations::{Seen, Told},
     trace::Kind,
     workloads::any_server,
     world::{PRIMARY, datacenter_name},

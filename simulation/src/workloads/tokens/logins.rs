@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     client::Client,
-    invariants::seen::{Seen, Told},
-    marks::Mark,
+    coverage::Mark,
+    invariants::observations::{Seen, Told},
 };
 
 /// What the platform signs with. The same in every world: what it signs is part of a seed's course.

@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     client::Client,
+    coverage::Mark,
     invariants::{
         namespace_is_contained::WRITTEN_BY,
-        seen::{Seen, Told},
+        observations::{Seen, Told},
     },
-    marks::Mark,
 };
 
 /// Two namespaces are made, one token in the first is used, and tried for what it must not reach; the namespace is deleted, and the token is

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     client::{Answer, Call, Client},
-    invariants::seen::{Login, Seen, Told},
-    marks::Mark,
+    coverage::Mark,
+    invariants::observations::{Login, Seen, Told},
     world::kubernetes::{AUDIENCE, Kubernetes, NAMESPACE},
 };
 

@@ -7,8 +7,8 @@ use tokio::time::sleep;
 use super::{ANSWER_WITHIN, Worker, ask_for_leaf};
 use crate::{
     client::{Answer, Call, Client},
-    invariants::seen::{Seen, Told},
-    marks::Mark,
+    coverage::Mark,
+    invariants::observations::{Seen, Told},
 };
 
 /// A role and a token with it are made, the token is used, the role is deleted, and the token is used again.

@@ -12,10 +12,12 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_daemon::server::{
-    agents::ToldToAll,
-    connected::AgentPresence,
+    agent_feed::{
+        connections::AgentPresence,
+        shared_messages::ToldToAll,
+        topics::{Following, Found, Topic},
+    },
     context::Context,
-    topics::{Following, Found, Topic},
 };
 use carrack_proto::agent::{
     FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe,
@@ -30,8 +32,8 @@ use uuid::Uuid;
 
 use super::{
     NOT_AN_AGENT,
-    look_ups::{LookUps, LookedUp},
-    readable::{NOT_READABLE, Readable, Rights},
+    readable_intentions::{NOT_READABLE, Readable, Rights},
+    token_lookups::{LookUps, LookedUp},
 };
 
 /// How often an agent hears that its server is there.

@@ -7,12 +7,16 @@ use carrack_authority::spiffe::Name;
 use carrack_base::log;
 
 use super::{
-    super::{agents::agent_token, call::Call, error::HttpError, fields::Fields},
+    super::{
+        error::HttpError,
+        operator::agents::agent_token,
+        request::{context::Call, json_fields::Fields},
+    },
     Shown,
     binding::Granted,
+    dry_run::tried,
     method_of, named_method,
-    platform::{Platform, Proof},
-    trial::tried,
+    verifier::{Platform, Proof},
 };
 
 /// How long the agent has to join.

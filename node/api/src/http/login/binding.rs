@@ -6,13 +6,13 @@ use carrack_authority::{
         NodeIdentity, PolicyId, RoleId, ServiceIdentity,
         namespace::{join, split},
     },
-    given::Given,
     login::{BindKind, BindingRule},
+    redacted::Given,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use serde_json::Value;
 
-use super::{super::acl_shapes::GLOBAL_MANAGEMENT, selectors::SelectorCache};
+use super::{super::acl::json::GLOBAL_MANAGEMENT, selectors::SelectorCache};
 
 /// What a login gets by one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]

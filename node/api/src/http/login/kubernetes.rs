@@ -10,22 +10,24 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_base::{jwt::token::UnverifiedToken, log};
-use carrack_integrations::platform::{
+use carrack_integrations::auth::{
+    endpoint::Remote,
     kubernetes::{
         KUBERNETES, TOKEN_BYTES_MAX, Trouble,
         account::is_namespace,
         ca_text,
         settings::{Settings, TIMEOUT_MAX, base_url},
     },
-    remote::Remote,
 };
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::super::{
-    call::{Call, View},
     error::HttpError,
-    fields::Fields,
+    request::{
+        context::{Call, View},
+        json_fields::Fields,
+    },
 };
 
 /// What stands for the reviewer's token where it may not be read: as Consul has it for the secrets of tokens.

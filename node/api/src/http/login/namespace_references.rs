@@ -2,8 +2,8 @@
 
 use carrack_authority::{
     State,
-    given::Given,
     login::{AuthMethod, KUBERNETES},
+    redacted::Given,
 };
 
 use super::kubernetes;

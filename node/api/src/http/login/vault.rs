@@ -2,16 +2,15 @@
 //! rules give.
 
 use axum::response::Response;
-use carrack_authority::{State, given::Given};
+use carrack_authority::{State, redacted::Given};
 use serde::Serialize;
 use serde_json::{Map, json};
 
 use super::{
     super::{
-        acl_shapes::{NewSecret, granted_names},
-        call::Call,
+        acl::json::{NewSecret, granted_names},
         error::HttpError,
-        fields::Fields,
+        request::{context::Call, json_fields::Fields},
         vault,
     },
     LoggedIn, Shown,

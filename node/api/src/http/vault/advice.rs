@@ -4,9 +4,9 @@ use carrack_authority::{
     spiffe::{Identity, SpiffeId},
     x509::{csr::CsrError, extension::AlternativeName},
 };
-use carrack_daemon::server::desk::IssueError;
+use carrack_daemon::server::issuance::service::IssueError;
 
-use super::super::{agent::of_issue, error::HttpError};
+use super::super::{embedded_agent::of_issue, error::HttpError};
 
 /// What the desk refused, with what to change in the `Certificate`. `id` is what the path names.
 pub(super) fn refused(error: IssueError, id: &SpiffeId) -> HttpError {

@@ -4,7 +4,12 @@ use axum::{http::StatusCode, response::Response};
 use carrack_authority::root::Ca;
 use serde::Serialize;
 
-use super::super::{answer::Answer, call::Call, error::HttpError, health::reasons, standing::Standing};
+use super::super::{
+    error::HttpError,
+    operator::{health::reasons, replica_status::Standing},
+    request::context::Call,
+    response::Answer,
+};
 
 /// The statuses that a client may choose for what it is told.
 const CHOSEN: std::ops::RangeInclusive<u64> = 200..=599;

@@ -5,20 +5,24 @@ use std::time::Duration;
 
 use axum::response::Response;
 use carrack_authority::{
-    given::Given,
     issuance::Keeper,
     key::Der,
+    redacted::Given,
     root::Ca,
     spiffe::{Identity, SpiffeId},
     time::Timestamp,
     x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
 };
-use carrack_daemon::server::desk::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{
-    super::{call::Call, error::HttpError, fields::Fields, span},
+    super::{
+        error::HttpError,
+        request::{context::Call, json_fields::Fields},
+        span,
+    },
     advice::refused,
     chain::up_to_root,
     data,

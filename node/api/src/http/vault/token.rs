@@ -6,12 +6,11 @@ use serde::Serialize;
 
 use super::{
     super::{
-        acl_shapes::{NewSecret, granted_names},
-        answer::Answer,
-        call::Call,
+        acl::json::{NewSecret, granted_names},
         error::HttpError,
         login::end_login,
-        parameters::PresentedSecret,
+        request::{context::Call, parameters::PresentedSecret},
+        response::Answer,
     },
     data,
 };

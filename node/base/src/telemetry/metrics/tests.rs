@@ -9,8 +9,8 @@ use carrack_authority::{
 
 use super::*;
 use crate::{
-    printed::{expect_tables, prose},
     telemetry::labels::{CertificateKind, TopicKind},
+    tests::manual_tables::{expect_tables, prose},
 };
 
 fn text(metrics: &Metrics, second: u64) -> String {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::settings::{LIST_MAX, invalid};
-use crate::http::{error::HttpError, fields::Fields};
+use crate::http::{error::HttpError, request::json_fields::Fields};
 
 /// 2^53. From this magnitude on, different integers parse to the same `f64`.
 const EXACT_FLOAT_LIMIT: f64 = 9_007_199_254_740_992.0;

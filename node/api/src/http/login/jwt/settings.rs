@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use carrack_authority::given::Given;
+use carrack_authority::redacted::Given;
 use carrack_base::{
     jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
     keys::public::{blocks, expect_public},
 };
-use carrack_integrations::platform::remote::Remote;
+use carrack_integrations::auth::endpoint::Remote;
 use serde_json::Value;
 
 use super::{JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
-use crate::http::{error::HttpError, fields::Fields, span};
+use crate::http::{error::HttpError, request::json_fields::Fields, span};
 
 /// Consul's default for `ExpirationLeeway` and `NotBeforeLeeway`.
 const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);

@@ -2,7 +2,7 @@
 
 use carrack_authority::{State, login::AuthMethod};
 
-use super::{super::platform::Platform, JwtMethod, KeySource, static_keys};
+use super::{super::verifier::Platform, JwtMethod, KeySource, static_keys};
 
 /// The warning in the response to writing a method. It is `None` for other types of method.
 pub(in crate::http) fn on_write(method: &AuthMethod) -> Option<String> {

@@ -6,7 +6,7 @@ use carrack_base::{
     jwt::{key_set::KeySet, printable},
     log,
 };
-use carrack_integrations::platform::remote::{Remote, body_of, failed};
+use carrack_integrations::auth::endpoint::{Remote, body_of, failed};
 use reqwest::Url;
 use serde_json::Value;
 

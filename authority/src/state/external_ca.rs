@@ -1,0 +1,125 @@
+//! CA providers outside of the servers, and the root that waits for a company's signature: both are the primary's.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{Change, State, check, roots::check_sealed_key};
+use crate::{
+    external_ca::{OUTSIDE_PROVIDERS_MAX, OutsideProvider, PLACE_BYTES_MAX, RequestedRoot},
+    id::{KeyId, Revision},
+    key::REQUEST_BYTES_MAX,
+    outcome::{Outcome, Rejection, WatchKey},
+    root::PROVIDER_BYTES_MAX,
+};
+
+/// A provider is written before the rotation that leads to it begins, and is kept for so long without one.
+const KEPT_UNUSED: Duration = Duration::from_secs(3600);
+
+impl State {
+    /// The CA providers outside of the servers, by their ids.
+    pub fn outside_providers(&self) -> impl Iterator<Item = &Arc<OutsideProvider>> {
+        self.outside_providers.values()
+    }
+
+    /// One of them.
+    pub fn outside_provider(&self, id: &str) -> Option<&Arc<OutsideProvider>> {
+        self.outside_providers.get(id)
+    }
+
+    /// The root that waits for its certificate.
+    pub const fn requested_root(&self) -> Option<&Arc<RequestedRoot>> {
+        self.requested_root.as_ref()
+    }
+
+    pub(super) fn put_outside_provider(
+        &mut self,
+        change: &mut Change,
+        expected: Revision,
+        provider: &OutsideProvider,
+    ) -> Result<Outcome, Rejection> {
+        let what = || format!("the CA provider `{}`", provider.id);
+        self.only_in_primary("a CA provider")?;
+        let former = self.outside_providers.get(&provider.id).cloned();
+        let mut provider = provider.clone();
+        provider.created = former.as_ref().map_or(change.revision(), |former| former.created);
+        provider.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
+        if former.as_deref() == Some(&provider) {
+            return Ok(Outcome::Done);
+        }
+        check::unchanged(what(), expected, provider.modified)?;
+        check::text("CA provider", &provider.id, PROVIDER_BYTES_MAX)?;
+        check::text("kind of a CA provider", &provider.kind, PROVIDER_BYTES_MAX)?;
+        check::text("place of a CA provider", &provider.place, PLACE_BYTES_MAX)?;
+        check_sealed_key(&provider.settings)?;
+        self.check_recipients(&provider.settings)?;
+        match former {
+            Some(former) if former.kind != provider.kind => {
+                return Err(check::invalid(what(), format!("it is a `{}` for good", former.kind)));
+            }
+            Some(_) => {}
+            None => {
+                self.forget_unused_providers(change);
+                check::room("CA providers", self.outside_providers.len(), OUTSIDE_PROVIDERS_MAX)?;
+            }
+        }
+        provider.modified = change.revision();
+        Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), Arc::new(provider));
+        change.touch(WatchKey::CaConfig);
+        Ok(Outcome::Done)
+    }
+
+    /// Forgets the providers that hold no root, and to which no rotation leads.
+    pub(super) fn forget_unused_providers(&mut self, change: &mut Change) {
+        let to_make = self.rotation.as_ref().and_then(|rotation| rotation.to_make.as_ref()).map(|(id, _)| id);
+        let requested = self.requested_root.as_ref().map(|requested| &requested.provider);
+        let is_used = |provider: &OutsideProvider| {
+            let id = &provider.id;
+            to_make == Some(id)
+                || requested == Some(id)
+                || self.mesh.roots.values().any(|root| root.made.provider == *id)
+                || provider.written_at.plus(KEPT_UNUSED) > change.now
+        };
+        let unused = self.outside_providers.values().filter(|provider| !is_used(provider));
+        let unused: Vec<String> = unused.map(|provider| provider.id.clone()).collect();
+        for id in unused {
+            Arc::make_mut(&mut self.outside_providers).remove(&id);
+            change.touch(WatchKey::CaConfig);
+        }
+    }
+
+    pub(super) fn put_requested_root(
+        &mut self,
+        change: &mut Change,
+        expected: Revision,
+        requested: &RequestedRoot,
+    ) -> Result<Outcome, Rejection> {
+        self.only_in_primary("the mesh CA's roots")?;
+        let former = self.requested_root.clone();
+        let mut requested = requested.clone();
+        requested.created = former.as_ref().map_or(change.revision(), |former| former.created);
+        requested.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
+        if former.as_deref() == Some(&requested) {
+            return Ok(Outcome::Done);
+        }
+        check::unchanged("the request for a root's certificate", expected, requested.modified)?;
+        if former.is_some_and(|former| former.key != requested.key || former.csr != requested.csr) {
+            return Err(Rejection::AlreadyExists { what: "a request for a root's certificate".into() });
+        }
+        check::text("CA provider", &requested.provider, PROVIDER_BYTES_MAX)?;
+        check::der("the request for a root's certificate", &requested.csr, REQUEST_BYTES_MAX)?;
+        if let Some(sealed) = &requested.sealed_key {
+            check_sealed_key(sealed)?;
+            self.check_recipients(sealed)?;
+        }
+        requested.modified = change.revision();
+        self.requested_root = Some(Arc::new(requested));
+        change.touch(WatchKey::Rotation);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn delete_requested_root(&mut self, change: &mut Change, key: &KeyId) -> Outcome {
+        if self.requested_root.take_if(|requested| requested.key == *key).is_some() {
+            change.touch(WatchKey::Rotation);
+        }
+        Outcome::Done
+    }
+}

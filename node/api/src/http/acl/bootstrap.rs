@@ -1,0 +1,105 @@
+//! The first management token of a datacenter: made once, by who is on this machine or has read the secret that lies in its data directory.
+//! Consul's reset file allows another one.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, Rejection,
+    acl::{AccessorId, PolicyId, Token, token::secret_digest},
+    id::Revision,
+    redacted::Given,
+};
+use carrack_base::{
+    data_directory::{BOOTSTRAP_RESET, DataDirectoryError},
+    log,
+};
+use carrack_raft::error_chain::chain_of;
+use subtle::ConstantTimeEq;
+use uuid::Uuid;
+
+use super::{token_request, tokens};
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, dns_rebinding::is_loopback, json_fields::Fields, uuids::random_uuid},
+};
+
+/// `PUT /v1/acl/bootstrap`
+pub(crate) async fn bootstrap(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the bootstrap request", &call.body)?;
+    let secret = token_request::uuid(&mut fields, "BootstrapSecret")?;
+    fields.finish()?;
+    let applied = call.edge.context.replica.state();
+    applied.state.only_in_primary("the first management token")?;
+    expect_operator(&call)?;
+    // What this server knows already is refused without asking the log.
+    let reset = match applied.state.acl().bootstrapped() {
+        bootstrapped if bootstrapped == Revision::default() => None,
+        bootstrapped => Some(allowed_again(&call, bootstrapped)?),
+    };
+    let secret = secret.unwrap_or_else(|| random_uuid(&call));
+    let token = management_token(&call, &secret);
+    let command = Command::BootstrapAcl { token: token.clone(), reset };
+    let proposed = call.propose(command).await?;
+    if let Err(error) = call.edge.context.data.forget_bootstrap() {
+        log::warn!(
+            error = chain_of(&error),
+            "what allowed the first management token is still in the data directory: delete it"
+        );
+    }
+    log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = call.peer.map(log::display), "a first management token was made");
+    tokens::answer_new(&call, token, &secret, proposed.index).await
+}
+
+/// Refuses who is neither on this machine nor has the secret that the first server wrote into its data directory. What a proxy passes on
+/// comes from this machine only in its looks.
+fn expect_operator(call: &Call) -> Result<(), HttpError> {
+    if call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on {
+        return Ok(());
+    }
+    let kept = call.edge.context.data.bootstrap_secret().map_err(of_disk)?;
+    let shown = call.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
+    let is_equal = |(kept, shown): (Uuid, Uuid)| bool::from(kept.as_bytes().ct_eq(shown.as_bytes()));
+    if kept.zip(shown).is_some_and(is_equal) {
+        return Ok(());
+    }
+    Err(HttpError::BootstrapNotLocal(
+        ". From another machine, ask the server that began the datacenter, with the content of the file acl-bootstrap-secret in its data \
+         directory in the header X-Carrack-Bootstrap-Secret (`carrack acl bootstrap --secret @FILE`)",
+    ))
+}
+
+/// The index that allows another first token, if an operator has written it into the data directory.
+fn allowed_again(call: &Call, bootstrapped: Revision) -> Result<u64, HttpError> {
+    let refused = || HttpError::from(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
+    let text = call.edge.context.data.bootstrap_reset().map_err(of_disk)?.ok_or_else(refused)?;
+    let text = text.trim_start_matches('\u{feff}').trim();
+    match text.parse() {
+        Ok(index) if index == bootstrapped.0 => Ok(index),
+        _ => Err(HttpError::PermissionDenied(format!(
+            "the file {BOOTSTRAP_RESET} in the data directory of this server holds `{}`, the reset index is {}",
+            Given::new(text),
+            bootstrapped.0
+        ))),
+    }
+}
+
+fn of_disk(error: DataDirectoryError) -> HttpError {
+    HttpError::Internal(chain_of(&error))
+}
+
+fn management_token(call: &Call, secret: &Uuid) -> Token {
+    Token {
+        accessor: AccessorId(random_uuid(call)),
+        secret: secret_digest(secret),
+        description: "Bootstrap Token (Global Management)".into(),
+        policies: vec![PolicyId::GLOBAL_MANAGEMENT],
+        service_identities: Vec::new(),
+        node_identities: Vec::new(),
+        roles: Vec::new(),
+        auth_method: None,
+        is_local: false,
+        expires_at: None,
+        created_at: call.now(),
+        created: Revision::default(),
+        modified: Revision::default(),
+    }
+}

@@ -1,0 +1,376 @@
+//! Tokens and policies as Consul's JSON has them. A secret is only in the answer to the request that made it.
+
+use std::sync::{Arc, LazyLock};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use carrack_authority::{
+    State,
+    acl::{AccessorId, NodeIdentity, Policy, PolicyId, RoleId, ServiceIdentity, Token, namespace::split},
+    id::Revision,
+    spiffe::{DEFAULT_NAMESPACE, Name},
+    time::Timestamp,
+};
+use serde::{Serialize, Serializer};
+use sha2::{Digest, Sha256};
+use uuid::Uuid;
+use zeroize::Zeroizing;
+
+/// The name of the policy that allows everything.
+pub(crate) const GLOBAL_MANAGEMENT: &str = "global-management";
+/// What that policy says, in rules that grant the same.
+const GLOBAL_MANAGEMENT_RULES: &str = "\
+acl = \"write\"
+agent_prefix \"\" { policy = \"write\" }
+event_prefix \"\" { policy = \"write\" }
+identity_prefix \"\" { policy = \"write\" intentions = \"write\" }
+key_prefix \"\" { policy = \"write\" }
+keyring = \"write\"
+mesh = \"write\"
+node_prefix \"\" { policy = \"write\" }
+operator = \"write\"
+peering = \"write\"
+query_prefix \"\" { policy = \"write\" }
+service_prefix \"\" { policy = \"write\" intentions = \"write\" }
+session_prefix \"\" { policy = \"write\" }
+";
+
+/// A secret that an answer may hold, once.
+pub(crate) struct NewSecret(Zeroizing<String>);
+
+impl NewSecret {
+    /// The secret as text.
+    pub(crate) fn new(secret: &Uuid) -> Self {
+        Self(Zeroizing::new(secret.hyphenated().to_string()))
+    }
+}
+
+impl Serialize for NewSecret {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
+    }
+}
+
+/// A token.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct TokenEntry {
+    #[serde(rename = "AccessorID")]
+    accessor_id: String,
+    #[serde(rename = "SecretID", skip_serializing_if = "Option::is_none")]
+    secret_id: Option<NewSecret>,
+    description: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    policies: Vec<Link>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    roles: Vec<Link>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    service_identities: Vec<ServiceIdentityEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    node_identities: Vec<NodeIdentityEntry>,
+    local: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auth_method: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expiration_time: Option<String>,
+    create_time: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
+    hash: String,
+    create_index: u64,
+    modify_index: u64,
+}
+
+/// A namespace as records show it: Consul's community edition has no such field, and its clients compare them.
+pub(crate) fn shown_namespace(name: &str) -> Option<String> {
+    (name != DEFAULT_NAMESPACE).then(|| name.to_owned())
+}
+
+#[derive(Serialize)]
+pub(crate) struct Link {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Name")]
+    name: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ServiceIdentityEntry {
+    service_name: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    datacenters: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct NodeIdentityEntry {
+    node_name: String,
+    datacenter: String,
+}
+
+impl ServiceIdentityEntry {
+    pub(crate) fn of(identity: &ServiceIdentity) -> Self {
+        Self { service_name: identity.service.local().into(), datacenters: texts(&identity.datacenters) }
+    }
+}
+
+impl NodeIdentityEntry {
+    pub(crate) fn of(identity: &NodeIdentity) -> Self {
+        Self { node_name: identity.node.to_string(), datacenter: identity.datacenter.to_string() }
+    }
+}
+
+impl TokenEntry {
+    /// A token as it is read: without its secret.
+    pub(crate) fn of(token: &Token, state: &State) -> Self {
+        let mut entry = Self {
+            accessor_id: token.accessor.to_string(),
+            secret_id: None,
+            description: token.description.clone(),
+            policies: policy_links(&token.policies, state),
+            roles: role_links(&token.roles, state),
+            service_identities: token.service_identities.iter().map(ServiceIdentityEntry::of).collect(),
+            node_identities: token.node_identities.iter().map(NodeIdentityEntry::of).collect(),
+            local: token.is_local,
+            auth_method: token.auth_method.as_ref().map(Name::to_string),
+            expiration_time: token.expires_at.map(|end| end.to_string()),
+            create_time: token.created_at.to_string(),
+            namespace: shown_namespace(state.namespace_of(token).as_str()),
+            hash: String::new(),
+            create_index: token.created.0,
+            modify_index: token.modified.0,
+        };
+        let links = (&entry.description, &entry.policies, &entry.service_identities, &entry.node_identities);
+        entry.hash = if entry.roles.is_empty() { content_hash(&links) } else { content_hash(&(links, &entry.roles)) };
+        entry
+    }
+
+    /// The answer to the request that made the token.
+    pub(crate) fn with_secret(mut self, secret: &Uuid) -> Self {
+        self.secret_id = Some(NewSecret::new(secret));
+        self
+    }
+
+    /// The token that every request without one has: it exists from the start, and has no rights before it is written.
+    pub(crate) fn anonymous(state: &State) -> Self {
+        let first = Revision(1);
+        let built_in = || Arc::new(Token { created: first, modified: first, ..Token::anonymous() });
+        let written = state.acl().token(AccessorId::ANONYMOUS, Timestamp::EPOCH).cloned();
+        Self::of(&written.unwrap_or_else(built_in), state)
+    }
+}
+
+/// A policy. Lists leave the rules out, as Consul's do.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct PolicyEntry {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    description: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<String>,
+    /// Lists have `null` where none is named; else it is left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    datacenters: Option<Option<Vec<String>>>,
+    hash: String,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl PolicyEntry {
+    /// A policy with its rules.
+    pub(crate) fn of(policy: &Policy) -> Self {
+        let entry = Self::in_list(policy);
+        Self { rules: Some(policy.source.clone()), datacenters: entry.datacenters.filter(Option::is_some), ..entry }
+    }
+
+    /// A policy as lists have it.
+    pub(crate) fn in_list(policy: &Policy) -> Self {
+        Self {
+            id: policy.id.to_string(),
+            name: split(&policy.name).1.into(),
+            description: policy.description.clone(),
+            namespace: shown_namespace(policy.namespace()),
+            rules: None,
+            datacenters: Some(Some(texts(&policy.datacenters)).filter(|datacenters| !datacenters.is_empty())),
+            hash: content_hash(&(&policy.name, &policy.description, &policy.source, texts(&policy.datacenters))),
+            create_index: policy.created.0,
+            modify_index: policy.modified.0,
+        }
+    }
+}
+
+/// The policy that allows everything, which the state knows without a record.
+pub(crate) fn global_management() -> &'static Policy {
+    static POLICY: LazyLock<Policy> = LazyLock::new(|| Policy {
+        id: PolicyId::GLOBAL_MANAGEMENT,
+        name: GLOBAL_MANAGEMENT.into(),
+        description: "Builtin Policy that grants unlimited access".into(),
+        source: GLOBAL_MANAGEMENT_RULES.into(),
+        rules: [].into(),
+        datacenters: Vec::new(),
+        created: Revision(1),
+        modified: Revision(1),
+    });
+    &POLICY
+}
+
+/// The links to what is there: one to a deleted policy allows nothing, and could not be written back. A secondary may not have heard of a
+/// new policy yet, and shows its link.
+pub(crate) fn policy_links(policies: &[PolicyId], state: &State) -> Vec<Link> {
+    let shown = policies.iter().filter(|id| state.primary().is_some() || is_there(**id, state));
+    shown.map(|id| link(*id, state)).collect()
+}
+
+/// The same of roles.
+pub(crate) fn role_links(roles: &[RoleId], state: &State) -> Vec<Link> {
+    let shown = roles.iter().map(|id| (id, state.acl().role(*id)));
+    let shown = shown.filter(|(_, role)| role.is_none_or(|role| role.of_namespace.is_none()));
+    let shown = shown.filter(|(_, role)| state.primary().is_some() || role.is_some());
+    shown
+        .map(|(id, role)| Link {
+            id: id.to_string(),
+            name: role.map(|role| split(&role.name).1.into()).unwrap_or_default(),
+        })
+        .collect()
+}
+
+/// The names of all that a token is given.
+pub(crate) fn granted_names(token: &Token, state: &State) -> Vec<String> {
+    let links = policy_links(&token.policies, state).into_iter().chain(role_links(&token.roles, state));
+    let services = token.service_identities.iter().map(|identity| identity.service.local().to_owned());
+    let nodes = token.node_identities.iter().map(|identity| identity.node.to_string());
+    links.map(|link| link.name).chain(services).chain(nodes).collect()
+}
+
+/// Whether there is such a policy.
+pub(crate) fn is_there(id: PolicyId, state: &State) -> bool {
+    id == PolicyId::GLOBAL_MANAGEMENT || state.acl().policy(id).is_some()
+}
+
+fn link(id: PolicyId, state: &State) -> Link {
+    let name = match state.acl().policy(id) {
+        Some(policy) => split(&policy.name).1.into(),
+        None if id == PolicyId::GLOBAL_MANAGEMENT => GLOBAL_MANAGEMENT.into(),
+        None => String::new(),
+    };
+    Link { id: id.to_string(), name }
+}
+
+fn texts(names: &[Name]) -> Vec<String> {
+    names.iter().map(Name::to_string).collect()
+}
+
+/// Consul's clients compare hashes to see whether the content changed; how they are made is the server's own.
+pub(crate) fn content_hash<T: Serialize>(content: &T) -> String {
+    let json = serde_json::to_vec(content).expect("texts and lists always fit JSON");
+    STANDARD.encode(Sha256::digest(json))
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::acl::{ServiceIdentity, token::secret_digest};
+    use expect_test::{Expect, expect};
+
+    use super::*;
+
+    fn check<T: Serialize>(value: &T, expected: &Expect) {
+        expected.assert_eq(&serde_json::to_string_pretty(value).unwrap());
+    }
+
+    fn token() -> Token {
+        let name = |text| Name::parse("name", text).unwrap();
+        Token {
+            accessor: AccessorId(Uuid::from_u128(0xa)),
+            secret: secret_digest(&Uuid::from_u128(0x5ec2e7)),
+            description: "for web".into(),
+            policies: vec![PolicyId::GLOBAL_MANAGEMENT],
+            service_identities: vec![ServiceIdentity { service: name("web"), datacenters: vec![name("dc1")] }],
+            node_identities: Vec::new(),
+            roles: Vec::new(),
+            auth_method: None,
+            is_local: true,
+            expires_at: Some(Timestamp::from_seconds(1_800_000_000)),
+            created_at: Timestamp(1_799_990_000_250),
+            created: Revision(7),
+            modified: Revision(9),
+        }
+    }
+
+    #[test]
+    fn a_token_is_shown_as_consul_does_without_its_secret() {
+        check(
+            &TokenEntry::of(&token(), &State::default()),
+            &expect![[r#"
+            {
+              "AccessorID": "00000000-0000-0000-0000-00000000000a",
+              "Description": "for web",
+              "Policies": [
+                {
+                  "ID": "00000000-0000-0000-0000-000000000001",
+                  "Name": "global-management"
+                }
+              ],
+              "ServiceIdentities": [
+                {
+                  "ServiceName": "web",
+                  "Datacenters": [
+                    "dc1"
+                  ]
+                }
+              ],
+              "Local": true,
+              "ExpirationTime": "2027-01-15T08:00:00Z",
+              "CreateTime": "2027-01-15T05:13:20.25Z",
+              "Hash": "G28YJ0Iwb9ilgNPxfXqsEXDvksDXwuZymgcmcs+imo4=",
+              "CreateIndex": 7,
+              "ModifyIndex": 9
+            }"#]],
+        );
+    }
+
+    #[test]
+    fn a_new_token_is_shown_with_its_secret() {
+        let entry = TokenEntry::of(&token(), &State::default()).with_secret(&Uuid::from_u128(0x5ec2e7));
+        let shown = serde_json::to_value(entry).unwrap();
+        assert_eq!(shown["SecretID"], "00000000-0000-0000-0000-0000005ec2e7");
+    }
+
+    #[test]
+    fn policies_are_shown_with_rules_and_listed_without() {
+        check(
+            &PolicyEntry::of(global_management()),
+            &expect![[r#"
+                {
+                  "ID": "00000000-0000-0000-0000-000000000001",
+                  "Name": "global-management",
+                  "Description": "Builtin Policy that grants unlimited access",
+                  "Rules": "acl = \"write\"\nagent_prefix \"\" { policy = \"write\" }\nevent_prefix \"\" { policy = \"write\" }\nidentity_prefix \"\" { policy = \"write\" intentions = \"write\" }\nkey_prefix \"\" { policy = \"write\" }\nkeyring = \"write\"\nmesh = \"write\"\nnode_prefix \"\" { policy = \"write\" }\noperator = \"write\"\npeering = \"write\"\nquery_prefix \"\" { policy = \"write\" }\nservice_prefix \"\" { policy = \"write\" intentions = \"write\" }\nsession_prefix \"\" { policy = \"write\" }\n",
+                  "Hash": "gaB+JGUUElX+uzIfvf15I/kZX9tfMqkEJ31uO5S/rwM=",
+                  "CreateIndex": 1,
+                  "ModifyIndex": 1
+                }"#]],
+        );
+        check(
+            &PolicyEntry::in_list(global_management()),
+            &expect![[r#"
+                {
+                  "ID": "00000000-0000-0000-0000-000000000001",
+                  "Name": "global-management",
+                  "Description": "Builtin Policy that grants unlimited access",
+                  "Datacenters": null,
+                  "Hash": "gaB+JGUUElX+uzIfvf15I/kZX9tfMqkEJ31uO5S/rwM=",
+                  "CreateIndex": 1,
+                  "ModifyIndex": 1
+                }"#]],
+        );
+    }
+
+    #[test]
+    fn the_shown_rules_of_the_built_in_policy_are_rules() {
+        carrack_authority::acl::rules::parse_rules(GLOBAL_MANAGEMENT_RULES).unwrap();
+    }
+}

@@ -1,0 +1,285 @@
+//! What tokens and roles link to, as Consul's JSON says it: policies and roles by id or name, services and nodes that they may be.
+
+use carrack_authority::{
+    State,
+    acl::{
+        NodeIdentity, Policy, PolicyId, Role, RoleId, ServiceIdentity,
+        namespace::{join, split},
+    },
+    redacted::Given,
+    spiffe::Name,
+};
+use serde_json::Value;
+use uuid::Uuid;
+
+use super::json::{GLOBAL_MANAGEMENT, global_management, is_there};
+use crate::http::{
+    error::HttpError,
+    request::{authorization::service, json_fields::Fields, parameters::parse_uuid},
+};
+
+/// The templates whose policies are those of an identity.
+const SERVICE_TEMPLATE: &str = "builtin/service";
+const NODE_TEMPLATE: &str = "builtin/node";
+
+/// A policy or a role, by id or name.
+#[derive(Debug)]
+pub(crate) enum Link {
+    Id(Uuid),
+    Name(String),
+}
+
+/// What a token or a role may be.
+#[derive(Debug, Default)]
+pub(crate) struct Identities {
+    services: Vec<Service>,
+    nodes: Vec<NodeIdentity>,
+}
+
+/// A service by the name that a client gives it, which may say its namespace.
+#[derive(Debug)]
+struct Service {
+    text: String,
+    datacenters: Vec<Name>,
+}
+
+impl Service {
+    fn read(text: &str, datacenters: &[String]) -> Result<Self, HttpError> {
+        // What is no name is refused before anything else is looked at.
+        service("service", text, &Name::default_namespace())?;
+        Ok(Self { text: text.to_owned(), datacenters: names(datacenters)? })
+    }
+}
+
+/// The links of a list; `kind` is what they are to.
+pub(crate) fn links(fields: &mut Fields, name: &'static str, kind: &'static str) -> Result<Vec<Link>, HttpError> {
+    fields.list(name)?.into_iter().map(|value| link(value, kind)).collect()
+}
+
+fn link(value: Value, kind: &'static str) -> Result<Link, HttpError> {
+    let mut fields = Fields::of_value(if kind == "role" { "a role link" } else { "a policy link" }, value)?;
+    let (id, name) = (fields.some_text("ID")?, fields.some_text("Name")?);
+    fields.finish()?;
+    match (id, name) {
+        (Some(id), _) => match parse_uuid(&id) {
+            Some(id) => Ok(Link::Id(id)),
+            None => Err(HttpError::BadRequest(format!("the ID of a {kind} link is not a UUID"))),
+        },
+        (None, Some(name)) => Ok(Link::Name(name)),
+        (None, None) => Err(HttpError::BadRequest(format!("Encountered a {kind} link with neither ID nor Name"))),
+    }
+}
+
+/// The records that are meant, each once. `find` gives the id of a name. A link that the record had already goes with what it led to: whoever
+/// writes back what he read means no more.
+fn resolved<I: Copy + PartialEq + ToString>(
+    links: &[Link],
+    kind: &str,
+    former: &[I],
+    of: impl Fn(Uuid) -> I,
+    find: impl Fn(&str) -> Option<I>,
+    is_there: impl Fn(I) -> bool,
+) -> Result<Vec<I>, HttpError> {
+    let mut found = Vec::with_capacity(links.len());
+    for link in links {
+        let id = match link {
+            Link::Id(id) => of(*id),
+            Link::Name(name) => {
+                let unknown = || format!("No such ACL {kind} with name \"{}\"", Given::new(name));
+                find(name).ok_or_else(|| HttpError::BadRequest(unknown()))?
+            }
+        };
+        if !is_there(id) {
+            if former.contains(&id) {
+                continue;
+            }
+            let text = format!("No such ACL {kind} with ID \"{}\"", Given::new(&id.to_string()));
+            return Err(HttpError::BadRequest(text));
+        }
+        if !found.contains(&id) {
+            found.push(id);
+        }
+    }
+    Ok(found)
+}
+
+/// The policies that are meant, by names within a namespace.
+pub(crate) fn policies(
+    links: &[Link],
+    state: &State,
+    namespace: &Name,
+    former: &[PolicyId],
+) -> Result<Vec<PolicyId>, HttpError> {
+    let find = |name: &str| policy_named(name, state, namespace).map(|policy| policy.id);
+    resolved(links, "policy", former, PolicyId, find, |id| is_there(id, state))
+}
+
+/// The roles that are meant, by names within a namespace.
+pub(crate) fn roles(
+    links: &[Link],
+    state: &State,
+    namespace: &Name,
+    former: &[RoleId],
+) -> Result<Vec<RoleId>, HttpError> {
+    let find = |name: &str| role_named(name, state, namespace).map(|role| role.id);
+    let is_there = |id| state.acl().role(id).is_some_and(|role| role.of_namespace.is_none());
+    resolved(links, "role", former, RoleId, find, is_there)
+}
+
+/// The policy of this name within a namespace.
+pub(crate) fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Policy> {
+    let (acl, name) = (state.acl(), stored_name(namespace, name)?);
+    let built_in = (name == GLOBAL_MANAGEMENT).then(global_management);
+    let exact = built_in.or_else(|| acl.policy_of_name(&name).map(|policy| &**policy));
+    let all = std::iter::once(global_management()).chain(acl.policies().map(|policy| &**policy));
+    exact.or_else(|| only(all.filter(|policy| policy.name.eq_ignore_ascii_case(&name))))
+}
+
+/// The role of this name within a namespace.
+pub(crate) fn role_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Role> {
+    let (acl, name) = (state.acl(), stored_name(namespace, name)?);
+    let role =
+        acl.role_of_name(&name).or_else(|| only(acl.roles().filter(|role| role.name.eq_ignore_ascii_case(&name))));
+    role.filter(|role| role.of_namespace.is_none()).map(|role| &**role)
+}
+
+/// Consul finds names in any letter case. Where several differ in it alone, which this server once allowed, none of them is guessed.
+fn only<T>(mut similar: impl Iterator<Item = T>) -> Option<T> {
+    similar.next().filter(|_| similar.next().is_none())
+}
+
+/// Refuses a new name of a policy that differs from another one's in letter case alone.
+pub(crate) fn check_policy_name(name: &str, former: Option<&Policy>, state: &State) -> Result<(), HttpError> {
+    let names = std::iter::once(GLOBAL_MANAGEMENT).chain(state.acl().policies().map(|policy| &*policy.name));
+    check_similar("Policy", name, former.map(|former| &*former.name), names)
+}
+
+/// The same of a role.
+pub(crate) fn check_role_name(name: &str, former: Option<&Role>, state: &State) -> Result<(), HttpError> {
+    let names = state.acl().roles().map(|role| &*role.name);
+    check_similar("Role", name, former.map(|former| &*former.name), names)
+}
+
+/// What has the same letters is left to the log, which refuses it on every server alike.
+fn check_similar<'a>(
+    kind: &str,
+    name: &str,
+    former: Option<&str>,
+    mut names: impl Iterator<Item = &'a str>,
+) -> Result<(), HttpError> {
+    if former == Some(name) {
+        return Ok(());
+    }
+    let is_similar = |other: &&str| *other != name && Some(*other) != former && other.eq_ignore_ascii_case(name);
+    let Some(other) = names.find(is_similar) else { return Ok(()) };
+    let other = Given::new(split(other).1);
+    let text =
+        format!("Invalid {kind}: A {kind} with Name \"{other}\" already exists; letter case does not tell names apart");
+    Err(HttpError::BadRequest(text))
+}
+
+/// Under which name a policy or a role of a namespace is stored; `None`: none has such a name.
+fn stored_name(namespace: &Name, name: &str) -> Option<String> {
+    (!name.contains('/')).then(|| join(namespace, name))
+}
+
+/// The `Namespace` that a body names.
+pub(crate) fn namespace(fields: &mut Fields) -> Result<Option<Name>, HttpError> {
+    let text = fields.some_text("Namespace")?;
+    let named = text.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
+    named.transpose().map_err(|error| HttpError::BadRequest(error.to_string()))
+}
+
+impl Identities {
+    /// The services in a namespace where their names say no other, and the nodes.
+    pub(crate) fn within(self, namespace: &Name) -> Result<(Vec<ServiceIdentity>, Vec<NodeIdentity>), HttpError> {
+        let services = self.services.into_iter().map(|Service { text, datacenters }| {
+            Ok(ServiceIdentity { service: service("service", &text, namespace)?, datacenters })
+        });
+        Ok((services.collect::<Result<_, HttpError>>()?, self.nodes))
+    }
+}
+
+/// `ServiceIdentities`, `NodeIdentities`, and the templated policies that say the same. `what` is what has them.
+pub(crate) fn identities(fields: &mut Fields, what: &str) -> Result<Identities, HttpError> {
+    let mut found = Identities::default();
+    for value in fields.list("ServiceIdentities")? {
+        let mut fields = Fields::of_value("a service identity", value)?;
+        let (name, datacenters) = (fields.some_text("ServiceName")?, fields.texts("Datacenters")?);
+        fields.finish()?;
+        let name = name.ok_or_else(|| {
+            HttpError::BadRequest(format!("Service identity is missing the service name field on this {what}"))
+        })?;
+        found.services.push(Service::read(&name, &datacenters)?);
+    }
+    for value in fields.list("NodeIdentities")? {
+        let mut fields = Fields::of_value("a node identity", value)?;
+        let (name, datacenter) = (fields.some_text("NodeName")?, fields.some_text("Datacenter")?);
+        fields.finish()?;
+        let lacks =
+            |field: &str| HttpError::BadRequest(format!("Node identity is missing the {field} field on this {what}"));
+        let (name, datacenter) =
+            (name.ok_or_else(|| lacks("node name"))?, datacenter.ok_or_else(|| lacks("datacenter"))?);
+        found.nodes.push(NodeIdentity {
+            node: self::name("node", &name)?,
+            datacenter: self::name("datacenter", &datacenter)?,
+        });
+    }
+    for value in fields.list("TemplatedPolicies")? {
+        add_template(&mut found, value)?;
+    }
+    Ok(found)
+}
+
+fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
+    let mut fields = Fields::of_value("a templated policy", value)?;
+    let (template, datacenters) = (fields.some_text("TemplateName")?, fields.texts("Datacenters")?);
+    let mut variables = Fields::of_value("the variables of a templated policy", fields.value("TemplateVariables"))?;
+    let name = variables.some_text("Name")?;
+    variables.finish()?;
+    fields.ignore(&["TemplateID"]);
+    fields.finish()?;
+    let lacks = || HttpError::BadRequest("a templated policy lacks the variable Name in TemplateVariables".into());
+    match template.as_deref() {
+        Some(SERVICE_TEMPLATE) => {
+            found.services.push(Service::read(&name.ok_or_else(lacks)?, &datacenters)?);
+        }
+        Some(NODE_TEMPLATE) if datacenters.is_empty() => {
+            let text = "the templated policy `builtin/node` needs Datacenters here: a node is in one datacenter";
+            return Err(HttpError::BadRequest(text.into()));
+        }
+        Some(NODE_TEMPLATE) => {
+            let node = self::name("node", &name.ok_or_else(lacks)?)?;
+            found.nodes.extend(
+                names(&datacenters)?.into_iter().map(|datacenter| NodeIdentity { node: node.clone(), datacenter }),
+            );
+        }
+        Some(other) => {
+            let other = Given::new(other);
+            return Err(HttpError::NotImplemented(format!(
+                "the templated policy `{other}` is not offered here: known are `{SERVICE_TEMPLATE}` and `{NODE_TEMPLATE}`; write its rules as a policy"
+            )));
+        }
+        None => return Err(HttpError::BadRequest("a templated policy lacks its TemplateName".into())),
+    }
+    Ok(())
+}
+
+/// Datacenters by name.
+pub(crate) fn names(datacenters: &[String]) -> Result<Vec<Name>, HttpError> {
+    datacenters.iter().map(|datacenter| name("datacenter", datacenter)).collect()
+}
+
+fn name(what: &str, text: &str) -> Result<Name, HttpError> {
+    Name::parse(what, text).map_err(|error| HttpError::BadRequest(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_several_names_that_are_alike_none_is_guessed() {
+        assert_eq!((only(["a"].iter()), only(["a", "A"].iter()), only([""; 0].iter())), (Some(&"a"), None, None));
+    }
+}

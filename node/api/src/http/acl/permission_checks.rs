@@ -1,0 +1,79 @@
+//! What a token may do, asked in advance: many questions at once, as Consul's user interface and scripts ask them.
+
+use axum::response::Response;
+use carrack_authority::{acl::rules::Resource, redacted::Given, spiffe::Name};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::links::namespace;
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::Call,
+        json_fields::{Fields, json},
+    },
+};
+
+/// The most questions of one request: Consul's.
+const QUESTIONS_MAX: usize = 64;
+
+/// A question, and its answer.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Answered {
+    resource: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    segment: String,
+    access: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
+    allow: bool,
+}
+
+/// `POST /v1/internal/acl/authorize`
+pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
+    let Value::Array(questions) = json(&call.body)? else {
+        return Err(HttpError::BadBody(
+            "the questions must be a list, such as [{\"Resource\": \"acl\", \"Access\": \"read\"}]".into(),
+        ));
+    };
+    if questions.len() > QUESTIONS_MAX {
+        let text = format!("Refusing to process more than {QUESTIONS_MAX} authorizations at once");
+        return Err(HttpError::BadRequest(text));
+    }
+    let here = call.namespace()?;
+    let read = questions.into_iter().map(|question| read(question, &here)).collect::<Result<Vec<_>, _>>()?;
+    let view = call.view().await?;
+    let authorizer = view.state().authorizer(view.token()?);
+    let answers = read.into_iter().map(|(mut answered, resource, within)| {
+        answered.allow = authorizer
+            .allows_named(resource, &within, &answered.segment, &answered.access)
+            .ok_or_else(|| HttpError::BadRequest(format!("Invalid access level: {}", quoted(&answered.access))))?;
+        Ok(answered)
+    });
+    let answers = answers.collect::<Result<Vec<_>, HttpError>>()?;
+    Ok(call.json(&answers)?.with_freshness(view.freshness).into_response())
+}
+
+fn read(question: Value, here: &Name) -> Result<(Answered, Resource, Name), HttpError> {
+    let mut fields = Fields::of_value("a question", question)?;
+    let resource = fields.text("Resource")?.unwrap_or_default();
+    let segment = fields.text("Segment")?.unwrap_or_default();
+    let access = fields.text("Access")?.unwrap_or_default();
+    let named = namespace(&mut fields)?;
+    fields.refuse_unless_empty("Partition")?;
+    fields.finish()?;
+    let found = Resource::of_name(&resource);
+    let found =
+        found.ok_or_else(|| HttpError::BadRequest(format!("Invalid ACL resource requested: {}", quoted(&resource))))?;
+    let shown = named.as_ref().map(Name::to_string);
+    Ok((
+        Answered { resource, segment, access, namespace: shown, allow: false },
+        found,
+        named.unwrap_or_else(|| here.clone()),
+    ))
+}
+
+fn quoted(text: &str) -> String {
+    format!("\"{}\"", Given::new(text))
+}

@@ -1,0 +1,218 @@
+//! Policies: made, read, changed, deleted. The rules are parsed here, once; the log carries what they say.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, Rejection, WatchKey,
+    acl::{
+        Policy, PolicyId,
+        namespace::{join, split},
+        parse_rules_of,
+    },
+    id::Revision,
+    redacted::Given,
+    spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
+};
+use serde::Serialize;
+
+use super::{
+    json::{PolicyEntry, global_management},
+    links,
+    links::{check_policy_name, names, policy_named},
+};
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        json_fields::Fields,
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+    },
+};
+
+/// `GET /v1/acl/policies`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let (view, index) = call.watched(WatchKey::Policies).await?;
+    let (acl, namespaces) = (view.state().acl(), call.listed(&view));
+    let entries: Vec<_> = match namespaces.single() {
+        Some(namespace) => {
+            let (mut ids, _) = acl.of_namespace(namespace.as_str());
+            ids.sort_unstable();
+            ids.into_iter().filter_map(|id| acl.policy(id)).map(|policy| PolicyEntry::in_list(policy)).collect()
+        }
+        None => {
+            let all = std::iter::once(global_management()).chain(acl.policies().map(|policy| &**policy));
+            all.filter(|policy| namespaces.has(policy.namespace())).map(PolicyEntry::in_list).collect()
+        }
+    };
+    Ok(call
+        .json(&entries)?
+        .with_index(index)
+        .with_freshness(view.freshness)
+        .with_filtered(namespaces.is_filtered())
+        .into_response())
+}
+
+/// `GET /v1/acl/policy/<id>`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    call.read(WatchKey::Policies, |view| found(view, id, false).map(PolicyEntry::of)).await
+}
+
+/// `GET /v1/acl/policy/name/<name>`
+pub(crate) async fn read_by_name(call: Call) -> Result<Response, HttpError> {
+    let namespace = call.namespace()?;
+    let read = |view: &View| {
+        let policy = policy_named(call.text(), view.state(), &namespace);
+        policy
+            .map(PolicyEntry::of)
+            .ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this name")))
+    };
+    call.read(WatchKey::Policies, read).await
+}
+
+/// `PUT /v1/acl/policy`
+pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+    let draft = PolicyDraft::read(&call.body, || call.namespace())?;
+    if draft.id.is_some() {
+        return Err(HttpError::BadRequest("Cannot specify the ID when creating a new policy".into()));
+    }
+    let view = call.committed_view().await?;
+    view.caller.expect(Need::AclWrite(&draft.namespace), view.state())?;
+    view.state().only_in_primary("a policy")?;
+    check_policy_name(&draft.policy.name, None, view.state())?;
+    let id = PolicyId(random_uuid(&call));
+    let warnings = draft.warnings.clone();
+    put(&call, Revision::default(), draft.into_policy(id, Revision::default()), warnings).await
+}
+
+/// `PUT /v1/acl/policy/<id>`
+pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    let view = call.committed_view().await?;
+    let former = found(&view, id, true);
+    // The body is judged first, whether or not there is such a policy.
+    let namespace = former.as_ref().ok().and_then(|policy| Name::parse_namespace(policy.namespace()).ok());
+    let draft = PolicyDraft::read(&call.body, || namespace.map_or_else(|| call.namespace(), Ok))?;
+    let former = former?;
+    if draft.id.is_some_and(|other| other != id) {
+        return Err(HttpError::BadRequest("Policy ID in URL and payload do not match".into()));
+    }
+    view.state().only_in_primary("a policy")?;
+    check_policy_name(&draft.policy.name, Some(former), view.state())?;
+    let warnings = draft.warnings.clone();
+    put(&call, former.modified, draft.into_policy(id, former.created), warnings).await
+}
+
+/// `DELETE /v1/acl/policy/<id>`
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let policy = id(&call)?;
+    if policy == PolicyId::GLOBAL_MANAGEMENT {
+        let text = "Delete operation not permitted on the builtin global-management policy";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    let view = call.committed_view().await?;
+    if view.state().acl().policy(policy).is_some() {
+        found(&view, policy, true)?;
+    }
+    call.propose(Command::DeletePolicy { policy }).await?;
+    call.yes()
+}
+
+async fn put(call: &Call, expected: Revision, policy: Policy, warnings: Vec<String>) -> Result<Response, HttpError> {
+    let command = Command::PutPolicy { expected, policy: policy.clone() };
+    let is_name_taken = |rejection: &Rejection| match rejection {
+        Rejection::AlreadyExists { .. } => true,
+        // A new policy has a random id: what is built in is its name.
+        Rejection::BuiltIn { .. } => expected == Revision::default(),
+        _ => false,
+    };
+    let proposed = call.propose(command).await.map_err(|error| match error {
+        HttpError::Rejected(rejection) if is_name_taken(&rejection) => {
+            let name = Given::new(split(&policy.name).1);
+            let text = format!("Invalid Policy: A Policy with Name \"{name}\" already exists");
+            HttpError::BadRequest(text)
+        }
+        error => error,
+    })?;
+    let modified = Revision(proposed.index);
+    let created = if expected == Revision::default() { modified } else { policy.created };
+    let policy = PolicyEntry::of(&Policy { created, modified, ..policy });
+    Ok(call.json(&Written { policy, warnings })?.into_response())
+}
+
+/// The answer to a write.
+#[derive(Serialize)]
+struct Written {
+    #[serde(flatten)]
+    policy: PolicyEntry,
+    #[serde(rename = "Warnings", skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+fn id(call: &Call) -> Result<PolicyId, HttpError> {
+    parse_uuid(call.text()).map(PolicyId).ok_or_else(|| not_uuid("policy's ID"))
+}
+
+/// The policy, if the caller may see or write those of its namespace.
+fn found(view: &View, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
+    let built_in = || (id == PolicyId::GLOBAL_MANAGEMENT).then(global_management);
+    let policy = view.state().acl().policy(id).map(|policy| &**policy).or_else(built_in);
+    let policy = policy.filter(|policy| view.may_acl(policy.namespace(), is_written));
+    policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
+}
+
+/// A policy as a client asks for it.
+#[derive(Debug)]
+struct PolicyDraft {
+    id: Option<PolicyId>,
+    namespace: Name,
+    policy: Policy,
+    /// What of its text has no effect.
+    warnings: Vec<String>,
+}
+
+impl PolicyDraft {
+    /// Reads a body. The policy lies in `namespace` where the body names no other.
+    fn read(body: &[u8], namespace: impl FnOnce() -> Result<Name, HttpError>) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the policy", body)?;
+        let namespace = links::namespace(&mut fields)?.map_or_else(namespace, Ok)?;
+        let id = fields.some_text("ID")?;
+        let id = id.map(|id| parse_uuid(&id).map(PolicyId).ok_or_else(|| not_uuid("policy's ID"))).transpose()?;
+        let name = fields.text("Name")?.unwrap_or_default();
+        let description = fields.text("Description")?.unwrap_or_default();
+        let source = fields.text("Rules")?.unwrap_or_default();
+        let datacenters = names(&fields.texts("Datacenters")?)?;
+        fields.refuse_unless_empty("Partition")?;
+        fields.ignore(&["Hash", "CreateIndex", "ModifyIndex"]);
+        fields.finish()?;
+        check_name("Policy", &name)?;
+        let read = parse_rules_of(&namespace, &source);
+        let read = read.map_err(|error| HttpError::BadRequest(format!("Invalid Policy: {error}")))?;
+        let (rules, warnings) = (read.rules, read.ignored);
+        let (created, modified) = (Revision::default(), Revision::default());
+        let (new, name) = (PolicyId(uuid::Uuid::nil()), join(&namespace, &name));
+        let policy = Policy { id: new, name, description, source, rules: rules.into(), datacenters, created, modified };
+        Ok(Self { id, namespace, policy, warnings })
+    }
+
+    fn into_policy(self, id: PolicyId, created: Revision) -> Policy {
+        Policy { id, created, ..self.policy }
+    }
+}
+
+/// Consul's grammar of the names of policies and roles.
+pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), HttpError> {
+    if name.is_empty() {
+        return Err(HttpError::BadRequest(format!("Invalid {kind}: no Name is set")));
+    }
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || matches!(character, '-' | '_');
+    if name.len() <= 128 && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    let text = format!(
+        "Invalid {kind}: invalid {kind} name. Only alphanumeric characters, '-' and '_' are allowed, at most 128"
+    );
+    Err(HttpError::BadRequest(text))
+}

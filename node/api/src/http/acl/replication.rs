@@ -1,0 +1,47 @@
+//! How far a secondary has followed the primary's tokens, policies and roles, in Consul's words.
+
+use axum::response::Response;
+use carrack_authority::{federation::Table, time::Timestamp};
+use serde::Serialize;
+
+use crate::http::{error::HttpError, request::context::Call};
+
+/// What Consul calls the time of what has never been.
+const NEVER: &str = "0001-01-01T00:00:00Z";
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Replication {
+    enabled: bool,
+    running: bool,
+    source_datacenter: String,
+    replication_type: &'static str,
+    replicated_index: u64,
+    replicated_role_index: u64,
+    replicated_token_index: u64,
+    last_success: String,
+    /// Why it is behind stands in `carrack status`.
+    last_error: &'static str,
+}
+
+/// `GET /v1/acl/replication`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let state = view.state();
+    let primary = state.primary();
+    let [policies, tokens] = [Table::Policies, Table::Tokens].map(|table| state.progress(table));
+    let heard = policies.heard_at.min(tokens.heard_at);
+    let replication = Replication {
+        enabled: primary.is_some(),
+        running: primary.is_some(),
+        source_datacenter: primary.map(ToString::to_string).unwrap_or_default(),
+        replication_type: if primary.is_some() { "tokens" } else { "" },
+        replicated_index: policies.cursor.revision.0,
+        // Roles come with the policies.
+        replicated_role_index: policies.cursor.revision.0,
+        replicated_token_index: tokens.cursor.revision.0,
+        last_success: if heard == Timestamp::EPOCH { NEVER.into() } else { heard.to_string() },
+        last_error: NEVER,
+    };
+    Ok(call.json(&replication)?.into_response())
+}

@@ -1,0 +1,249 @@
+//! Roles: made, read, changed, deleted.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, Rejection, State, WatchKey,
+    acl::{
+        PolicyId, Role, RoleId,
+        namespace::{join, split},
+    },
+    id::Revision,
+    levels::ROLES,
+    redacted::Given,
+    spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
+};
+use serde::Serialize;
+
+use super::{
+    json,
+    json::{NodeIdentityEntry, ServiceIdentityEntry, content_hash, policy_links, shown_namespace},
+    links,
+    links::{Identities, Link, check_role_name, identities, links, policies, role_named},
+    policies::check_name,
+};
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        json_fields::Fields,
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+        write_authorization::parse_namespace,
+    },
+};
+
+/// A role as Consul's JSON has it.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct RoleEntry {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    description: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    policies: Vec<json::Link>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    service_identities: Vec<ServiceIdentityEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    node_identities: Vec<NodeIdentityEntry>,
+    hash: String,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl RoleEntry {
+    /// A role as it is read.
+    pub(crate) fn of(role: &Role, state: &State) -> Self {
+        let mut entry = Self {
+            id: role.id.to_string(),
+            name: split(&role.name).1.into(),
+            description: role.description.clone(),
+            namespace: shown_namespace(role.namespace()),
+            policies: policy_links(&role.policies, state),
+            service_identities: role.service_identities.iter().map(ServiceIdentityEntry::of).collect(),
+            node_identities: role.node_identities.iter().map(NodeIdentityEntry::of).collect(),
+            hash: String::new(),
+            create_index: role.created.0,
+            modify_index: role.modified.0,
+        };
+        let texts = (&entry.name, &entry.description);
+        entry.hash = content_hash(&(texts, &entry.policies, &entry.service_identities, &entry.node_identities));
+        entry
+    }
+}
+
+/// `GET /v1/acl/roles`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let policy = call.parameters.text("policy");
+    let policy = policy.map(|id| parse_uuid(id).map(PolicyId).ok_or_else(|| not_uuid("policy"))).transpose()?;
+    let (view, index) = call.watched(WatchKey::Policies).await?;
+    let (acl, namespaces) = (view.state().acl(), call.listed(&view));
+    let roles: Vec<_> = match namespaces.single() {
+        Some(namespace) => {
+            let (_, mut ids) = acl.of_namespace(namespace.as_str());
+            ids.sort_unstable();
+            ids.into_iter().filter_map(|id| acl.role(id)).collect()
+        }
+        None => acl.roles().filter(|role| namespaces.has(role.namespace())).collect(),
+    };
+    let roles = roles.into_iter().filter(|role| role.of_namespace.is_none());
+    let roles = roles.filter(|role| policy.is_none_or(|policy| role.policies.contains(&policy)));
+    let entries: Vec<_> = roles.map(|role| RoleEntry::of(role, view.state())).collect();
+    Ok(call
+        .json(&entries)?
+        .with_index(index)
+        .with_freshness(view.freshness)
+        .with_filtered(namespaces.is_filtered())
+        .into_response())
+}
+
+/// `GET /v1/acl/role/<id>`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    call.read(WatchKey::Policies, |view| found(view, id, false).map(|role| RoleEntry::of(role, view.state()))).await
+}
+
+/// `GET /v1/acl/role/name/<name>`
+pub(crate) async fn read_by_name(call: Call) -> Result<Response, HttpError> {
+    let namespace = call.namespace()?;
+    let read = |view: &View| {
+        let role = role_named(call.text(), view.state(), &namespace);
+        let role = role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this name")))?;
+        Ok(RoleEntry::of(role, view.state()))
+    };
+    call.read(WatchKey::Policies, read).await
+}
+
+/// `PUT /v1/acl/role`
+pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+    let draft = RoleDraft::read(&call.body)?;
+    if draft.id.is_some() {
+        return Err(HttpError::BadRequest("Cannot specify the ID when creating a new role".into()));
+    }
+    let view = call.committed_view().await?;
+    view.state().require(ROLES)?;
+    let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
+    view.caller.expect(Need::AclWrite(&namespace), view.state())?;
+    view.state().only_in_primary("a role")?;
+    let id = RoleId(random_uuid(&call));
+    let (created, modified) = (Revision::default(), Revision::default());
+    let role = draft.into_role(view.state(), &namespace, &[], |draft| Role { id, created, modified, ..draft })?;
+    check_role_name(&role.name, None, view.state())?;
+    put(&call, Revision::default(), role).await
+}
+
+/// `PUT /v1/acl/role/<id>`
+pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+    let (id, draft) = (id(&call)?, RoleDraft::read(&call.body)?);
+    if draft.id.is_some_and(|other| other != id) {
+        return Err(HttpError::BadRequest("Role ID in URL and payload do not match".into()));
+    }
+    let view = call.committed_view().await?;
+    let former = found(&view, id, true)?;
+    view.state().only_in_primary("a role")?;
+    let namespace = parse_namespace(former.namespace())?;
+    if draft.namespace.as_ref().is_some_and(|named| *named != namespace) {
+        return Err(HttpError::BadRequest(format!("Cannot change the Namespace of a role, which is `{namespace}`")));
+    }
+    let (created, modified) = (former.created, former.modified);
+    let role =
+        draft.into_role(view.state(), &namespace, &former.policies, |draft| Role { id, created, modified, ..draft })?;
+    check_role_name(&role.name, Some(former), view.state())?;
+    put(&call, modified, role).await
+}
+
+/// `DELETE /v1/acl/role/<id>`
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let role = id(&call)?;
+    let view = call.committed_view().await?;
+    view.state().only_in_primary("a role")?;
+    if view.state().acl().role(role).is_some() {
+        found(&view, role, true)?;
+    }
+    // Before the level is raised there is none.
+    if view.state().supports(ROLES) {
+        call.propose(Command::DeleteRole { role }).await?;
+    }
+    call.yes()
+}
+
+async fn put(call: &Call, expected: Revision, role: Role) -> Result<Response, HttpError> {
+    let command = Command::PutRole { expected, role: Box::new(role.clone()) };
+    let proposed = call.propose(command).await.map_err(|error| match error {
+        HttpError::Rejected(Rejection::AlreadyExists { .. }) => {
+            let name = Given::new(split(&role.name).1);
+            HttpError::BadRequest(format!("Invalid Role: A Role with Name \"{name}\" already exists"))
+        }
+        error => error,
+    })?;
+    let modified = Revision(proposed.index);
+    let created = if expected == Revision::default() { modified } else { role.created };
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    Ok(call.json(&RoleEntry::of(&Role { created, modified, ..role }, &applied.state))?.into_response())
+}
+
+fn id(call: &Call) -> Result<RoleId, HttpError> {
+    parse_uuid(call.text()).map(RoleId).ok_or_else(|| not_uuid("role's ID"))
+}
+
+/// The role, if the caller may see or write those of its namespace.
+fn found(view: &View, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
+    let role = view.state().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
+    let role = role.filter(|role| view.may_acl(role.namespace(), is_written));
+    role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
+}
+
+/// A role as a client asks for it.
+struct RoleDraft {
+    id: Option<RoleId>,
+    namespace: Option<Name>,
+    name: String,
+    description: String,
+    policies: Vec<Link>,
+    identities: Identities,
+}
+
+impl RoleDraft {
+    fn read(body: &[u8]) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the role", body)?;
+        let id = fields.some_text("ID")?;
+        let draft = Self {
+            id: id.map(|id| parse_uuid(&id).map(RoleId).ok_or_else(|| not_uuid("role's ID"))).transpose()?,
+            namespace: links::namespace(&mut fields)?,
+            name: fields.text("Name")?.unwrap_or_default(),
+            description: fields.text("Description")?.unwrap_or_default(),
+            policies: links(&mut fields, "Policies", "policy")?,
+            identities: identities(&mut fields, "role")?,
+        };
+        fields.refuse_unless_empty("Partition")?;
+        fields.ignore(&["Hash", "CreateIndex", "ModifyIndex"]);
+        fields.finish()?;
+        check_name("Role", &draft.name)?;
+        Ok(draft)
+    }
+
+    fn into_role(
+        self,
+        state: &State,
+        namespace: &Name,
+        former: &[PolicyId],
+        complete: impl FnOnce(Role) -> Role,
+    ) -> Result<Role, HttpError> {
+        let (service_identities, node_identities) = self.identities.within(namespace)?;
+        Ok(complete(Role {
+            id: RoleId(uuid::Uuid::nil()),
+            policies: policies(&self.policies, state, namespace, former)?,
+            name: join(namespace, &self.name),
+            description: self.description,
+            service_identities,
+            node_identities,
+            of_namespace: None,
+            created: Revision::default(),
+            modified: Revision::default(),
+        }))
+    }
+}

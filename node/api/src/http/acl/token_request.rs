@@ -1,0 +1,221 @@
+//! Tokens as clients ask for them: what Consul's JSON says, checked against the state, before it is a token.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    State,
+    acl::{AccessorId, RoleId, Token, token::secret_digest},
+    id::Revision,
+    spiffe::Name,
+    time::Timestamp,
+};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use uuid::Uuid;
+
+use super::links::{Identities, Link, identities, links, namespace, policies, roles};
+use crate::http::{
+    error::HttpError,
+    request::{json_fields::Fields, parameters::parse_uuid},
+};
+
+/// The shortest life of a token that ends: Consul's `ACLTokenMinExpirationTTL`.
+const EXPIRATION_MIN: Duration = Duration::from_secs(60);
+/// What Consul's clients send back as they read it, and what this server sets itself.
+const READ_ONLY: [&str; 6] =
+    ["CreateTime", "Hash", "CreateIndex", "ModifyIndex", "ExpandedPolicies", "NamespaceDefaults"];
+/// What Consul's tokens may have and those of this version do not.
+const NOT_HERE: [&str; 2] = ["Partition", "AuthMethodNamespace"];
+
+/// When a token shall end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expiration {
+    Never,
+    After(Duration),
+    At(Timestamp),
+}
+
+/// A token as a client asks for it.
+#[derive(Debug)]
+pub(crate) struct TokenDraft {
+    /// Its public id, if the client chose one.
+    pub(crate) accessor: Option<Uuid>,
+    /// Its namespace, if the client names one.
+    pub(crate) namespace: Option<Name>,
+    /// Its secret, if the client chose one.
+    pub(crate) secret: Option<Uuid>,
+    description: String,
+    policies: Vec<Link>,
+    roles: Vec<Link>,
+    identities: Identities,
+    pub(crate) is_local: Option<bool>,
+    /// As it was read: only a login sets it.
+    auth_method: Option<String>,
+    expiration: Expiration,
+}
+
+impl TokenDraft {
+    /// Reads a body.
+    pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the token", body)?;
+        let draft = Self {
+            accessor: accessor(&mut fields)?,
+            namespace: namespace(&mut fields)?,
+            secret: uuid(&mut fields, "SecretID")?,
+            description: fields.text("Description")?.unwrap_or_default(),
+            policies: links(&mut fields, "Policies", "policy")?,
+            roles: links(&mut fields, "Roles", "role")?,
+            identities: identities(&mut fields, "token")?,
+            is_local: fields.flag("Local")?,
+            auth_method: fields.some_text("AuthMethod")?,
+            expiration: expiration(&mut fields)?,
+        };
+        for name in NOT_HERE {
+            fields.refuse_unless_empty(name)?;
+        }
+        fields.ignore(&READ_ONLY);
+        fields.finish()?;
+        Ok(draft)
+    }
+
+    /// The new token that is asked for.
+    pub(crate) fn into_new(
+        self,
+        state: &State,
+        namespace: &Name,
+        accessor: Uuid,
+        secret: &Uuid,
+        now: Timestamp,
+    ) -> Result<Token, HttpError> {
+        if accessor == AccessorId::ANONYMOUS.0 {
+            return Err(HttpError::BadRequest("Invalid Token: AccessorID is already in use".into()));
+        }
+        if self.auth_method.is_some() {
+            return Err(HttpError::BadRequest("AuthMethod field is disallowed outside of Login".into()));
+        }
+        let expires_at = self.expiration.from(now);
+        if let Some(end) = expires_at.filter(|end| *end < now.plus(EXPIRATION_MIN)) {
+            let left = end.since(now).as_secs();
+            let text = format!("expiration time cannot be less than 1m0s in the future (was {left}s)");
+            return Err(HttpError::BadRequest(text));
+        }
+        let (service_identities, node_identities) = self.identities.within(namespace)?;
+        Ok(Token {
+            accessor: AccessorId(accessor),
+            secret: secret_digest(secret),
+            policies: policies(&self.policies, state, namespace, &[])?,
+            description: self.description,
+            service_identities,
+            node_identities,
+            roles: with_namespace(roles(&self.roles, state, namespace, &[])?, state, namespace)?,
+            auth_method: None,
+            is_local: self.is_local.unwrap_or(false),
+            expires_at,
+            created_at: now,
+            created: Revision::default(),
+            modified: Revision::default(),
+        })
+    }
+
+    /// The token with what is asked for changed: description, links and identities are replaced, the rest must be as it is.
+    pub(crate) fn into_changed(self, state: &State, former: &Token) -> Result<Token, HttpError> {
+        let bad = |text: String| HttpError::BadRequest(text);
+        if self.accessor.is_some_and(|accessor| accessor != former.accessor.0) {
+            return Err(bad("Token Accessor ID in URL and payload do not match".into()));
+        }
+        if self.secret.is_some_and(|secret| secret_digest(&secret) != former.secret) {
+            return Err(bad("Changing a token's SecretID is not permitted".into()));
+        }
+        if self.is_local.is_some_and(|is_local| is_local != former.is_local) {
+            return Err(bad(format!("cannot toggle local mode of {}", former.accessor)));
+        }
+        let auth_method = former.auth_method.as_ref().map(Name::as_str);
+        if self.auth_method.is_some() && self.auth_method.as_deref() != auth_method {
+            return Err(bad(format!("Cannot change AuthMethod of {}", former.accessor)));
+        }
+        let namespace = state.namespace_of(former);
+        if self.namespace.is_some_and(|named| named != namespace) {
+            return Err(bad(format!("Cannot change the Namespace of {}, which is `{namespace}`", former.accessor)));
+        }
+        let (service_identities, node_identities) = self.identities.within(&namespace)?;
+        let expires_at = self.expiration.from(former.created_at);
+        if expires_at.is_some() && expires_at.map(Timestamp::seconds) != former.expires_at.map(Timestamp::seconds) {
+            return Err(bad("Cannot change expiration time".into()));
+        }
+        Ok(Token {
+            policies: policies(&self.policies, state, &namespace, &former.policies)?,
+            description: self.description,
+            roles: with_namespace(roles(&self.roles, state, &namespace, &former.roles)?, state, &namespace)?,
+            service_identities,
+            node_identities,
+            ..former.clone()
+        })
+    }
+}
+
+/// A token links its namespace among its roles.
+pub(crate) fn with_namespace(
+    mut roles: Vec<RoleId>,
+    state: &State,
+    namespace: &Name,
+) -> Result<Vec<RoleId>, HttpError> {
+    if namespace.is_default() {
+        return Ok(roles);
+    }
+    let unknown = || {
+        HttpError::BadRequest(format!("Namespace `{namespace}` does not exist: `carrack namespace create` makes one"))
+    };
+    roles.push(state.namespace(namespace.as_str()).ok_or_else(unknown)?.id);
+    Ok(roles)
+}
+
+impl Expiration {
+    fn from(self, begin: Timestamp) -> Option<Timestamp> {
+        match self {
+            Self::Never => None,
+            Self::After(span) => Some(begin.plus(span)),
+            Self::At(end) => Some(end),
+        }
+    }
+}
+
+/// A UUID that a client chose; the text is never repeated, since it may be a secret.
+pub(crate) fn uuid(fields: &mut Fields, name: &'static str) -> Result<Option<Uuid>, HttpError> {
+    uuid_or(fields, name, None)
+}
+
+/// The same for an accessor id: the anonymous token is written back with its own.
+fn accessor(fields: &mut Fields) -> Result<Option<Uuid>, HttpError> {
+    uuid_or(fields, "AccessorID", Some(AccessorId::ANONYMOUS.0))
+}
+
+fn uuid_or(fields: &mut Fields, name: &'static str, reserved: Option<Uuid>) -> Result<Option<Uuid>, HttpError> {
+    let Some(text) = fields.some_text(name)? else { return Ok(None) };
+    let uuid = parse_uuid(&text).filter(|uuid| !uuid.is_nil());
+    match uuid {
+        Some(uuid) if uuid.as_u128() >= 256 || Some(uuid) == reserved => Ok(Some(uuid)),
+        Some(_) => Err(HttpError::BadRequest(format!(
+            "Invalid Token: UUIDs with the prefix 00000000-0000-0000-0000-0000000000 are reserved ({name})"
+        ))),
+        None => Err(HttpError::BadRequest(format!("Invalid Token: {name} is not a UUID"))),
+    }
+}
+
+fn expiration(fields: &mut Fields) -> Result<Expiration, HttpError> {
+    let span = fields.span("ExpirationTTL")?;
+    let end = fields.some_text("ExpirationTime")?.map(|text| point(&text)).transpose()?;
+    match (span, end.filter(|end| *end != Timestamp::EPOCH)) {
+        (Some(_), Some(_)) => {
+            Err(HttpError::BadRequest("Expiration TTL and Expiration Time cannot both be set".into()))
+        }
+        (Some(span), None) => Ok(Expiration::After(span)),
+        (None, Some(end)) => Ok(Expiration::At(end)),
+        (None, None) => Ok(Expiration::Never),
+    }
+}
+
+/// Go's zero time, the year 1, becomes the epoch: no time.
+fn point(text: &str) -> Result<Timestamp, HttpError> {
+    let date = OffsetDateTime::parse(text, &Rfc3339);
+    date.map(Timestamp::from_date_time)
+        .map_err(|_| HttpError::BadRequest("ExpirationTime is not a time in the form 2026-11-22T20:00:00Z".into()))
+}

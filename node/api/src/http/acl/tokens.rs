@@ -1,0 +1,271 @@
+//! Tokens: made, read, changed, cloned, deleted. Secrets are in the answers that make them and nowhere else.
+
+use std::sync::{Arc, LazyLock};
+
+use axum::{body::Bytes, response::Response};
+use carrack_authority::{
+    Command, Rejection, WatchKey,
+    acl::{AccessorId, RoleId, Token, token::secret_digest},
+    id::Revision,
+    levels::RIGHTS,
+    spiffe::DEFAULT_NAMESPACE,
+    stable_text::ACL_NOT_FOUND,
+    time::Timestamp,
+};
+use carrack_integrations::auth::kubernetes::account::Account;
+use uuid::Uuid;
+
+use super::{
+    expanded_token::ExpandedToken,
+    json::{TokenEntry, is_there},
+    token_request::TokenDraft,
+};
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        json_fields::Fields,
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+    },
+    response::Answer,
+};
+
+/// The id is not repeated: people paste secrets where accessor ids belong.
+const NOT_FOUND: &str = "no token has this accessor ID";
+
+/// `GET /v1/acl/tokens`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let id = |kind: &str| {
+        let id = call.parameters.text(kind);
+        id.map(|id| parse_uuid(id).ok_or_else(|| not_uuid(kind))).transpose()
+    };
+    let (policy, role) = (id("policy")?, id("role")?);
+    let (service, method) = (call.parameters.text("servicename"), call.parameters.text("authmethod"));
+    let is_wanted = |token: &Token| {
+        policy.is_none_or(|policy| token.policies.iter().any(|id| id.0 == policy))
+            && role.is_none_or(|role| token.roles.iter().any(|id| id.0 == role))
+            && method.is_none_or(|method| token.auth_method.as_ref().is_some_and(|own| own.as_str() == method))
+            && service.is_none_or(|service| token.service_identities.iter().any(|own| own.service.local() == service))
+    };
+    let (mut view, mut index) = call.watched(WatchKey::Tokens).await?;
+    let is_whole = policy.is_none() && role.is_none() && service.is_none() && method.is_none();
+    // What others are being sent too.
+    let is_shared = is_whole && !call.parameters.has_filter();
+    if is_whole && call.parameters.index > 0 && call.edge.token_lists.rest().await {
+        // What has changed meanwhile is in the same answer.
+        view = call.view().await?;
+        index = view.state().modified(&WatchKey::Tokens).0.max(index);
+    }
+    let is_shared = is_shared && call.listed_namespace().is_default() && !call.parameters.is_of_every_namespace;
+    let (state, namespaces) = (view.state(), call.listed(&view));
+    let has_anonymous = is_whole && namespaces.has(DEFAULT_NAMESPACE);
+    let anonymous = has_anonymous.then(|| TokenEntry::anonymous(view.state())).into_iter();
+    let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_alive(token, call.now());
+    let is_there = |token: &Token| namespaces.has(state.namespace_of(token).as_str());
+    let record = namespaces.single().map(|name| state.namespace(name.as_str()).map(|record| record.id));
+    // A role has the tokens that link it, and a namespace is one: only those are looked at.
+    let tokens: Box<dyn Iterator<Item = &Arc<Token>> + Send> = match role.map(RoleId).map(Some).or(record) {
+        Some(Some(role)) => Box::new(state.acl().tokens_of_role(role)),
+        Some(None) => Box::new(std::iter::empty()),
+        None => Box::new(state.acl().tokens()),
+    };
+    let tokens = tokens.filter(|token| is_shown(token) && is_wanted(token) && is_there(token));
+    let entries = || anonymous.chain(tokens.map(|token| TokenEntry::of(token, view.state()))).collect();
+    let answer = match is_shared {
+        true => {
+            let list = call.edge.token_lists.list(view.state(), call.parameters.is_pretty, entries).await?;
+            Answer::of("application/json", Bytes::from_owner(List(list)))
+        }
+        false => call.json::<Vec<_>>(&entries())?,
+    };
+    Ok(answer.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()).into_response())
+}
+
+/// A list that others are being sent too.
+struct List(Arc<Vec<u8>>);
+
+impl AsRef<[u8]> for List {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// `GET /v1/acl/token/<accessor>`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let accessor = accessor(&call)?;
+    if call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false") {
+        let read = |view: &View| {
+            let token = found(view, accessor, call.now(), false)?;
+            Ok(ExpandedToken::of(token, view.state(), &call.edge.context.identity.name))
+        };
+        return call.read(WatchKey::Policies, read).await;
+    }
+    let read = |view: &View| {
+        let token = found(view, accessor, call.now(), false)?;
+        Ok(if token.is_anonymous() { TokenEntry::anonymous(view.state()) } else { TokenEntry::of(token, view.state()) })
+    };
+    call.read(WatchKey::Token(accessor), read).await
+}
+
+/// `GET /v1/acl/token/self`
+pub(crate) async fn read_own(call: Call) -> Result<Response, HttpError> {
+    let mut view = call.view().await?;
+    if call.parameters.index > 0 {
+        let own = WatchKey::Token(view.token()?.accessor);
+        (view, _) = call.watched(own).await?;
+    }
+    let token = view.token()?;
+    let answer = call.json(&TokenEntry::of(token, view.state()))?;
+    Ok(answer.with_index(token.modified.0).with_freshness(view.freshness).into_response())
+}
+
+/// What a secondary cannot write.
+const GLOBAL_TOKEN: &str = "a token that holds in every datacenter (one that is not `Local`)";
+
+/// `PUT /v1/acl/token`
+pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+    let draft = TokenDraft::read(&call.body)?;
+    let view = call.committed_view().await?;
+    if draft.is_local != Some(true) {
+        // Before its links are looked up: the primary may have made them meanwhile.
+        view.state().only_in_primary(GLOBAL_TOKEN)?;
+    }
+    let (accessor, secret) = (draft.accessor, draft.secret);
+    let (accessor, secret) =
+        (accessor.unwrap_or_else(|| random_uuid(&call)), secret.unwrap_or_else(|| random_uuid(&call)));
+    let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
+    view.caller.expect(Need::AclWrite(&namespace), view.state())?;
+    let token = draft.into_new(view.state(), &namespace, accessor, &secret, call.now())?;
+    put_new(&call, token, &secret).await
+}
+
+/// `PUT /v1/acl/token/<accessor>/clone`
+pub(crate) async fn clone(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the clone", &call.body)?;
+    let description = fields.some_text("Description")?;
+    fields.ignore(&["AccessorID", "SecretID", "Local", "CreateTime", "Hash", "CreateIndex", "ModifyIndex"]);
+    fields.finish()?;
+    let view = call.committed_view().await?;
+    let former = found(&view, accessor(&call)?, call.now(), true)?;
+    if former.is_anonymous() {
+        return Err(HttpError::BadRequest(
+            "the anonymous token cannot be cloned: make a token with its policies".into(),
+        ));
+    }
+    if former.auth_method.is_some() {
+        return Err(HttpError::BadRequest("Cannot clone a token created from an auth method".into()));
+    }
+    let secret = random_uuid(&call);
+    let clone = Token {
+        accessor: AccessorId(random_uuid(&call)),
+        secret: secret_digest(&secret),
+        description: description.unwrap_or_else(|| former.description.clone()),
+        policies: former.policies.iter().copied().filter(|id| is_there(*id, view.state())).collect(),
+        roles: former.roles.iter().copied().filter(|id| view.state().acl().role(*id).is_some()).collect(),
+        created: Revision::default(),
+        modified: Revision::default(),
+        ..Token::clone(former)
+    };
+    put_new(&call, clone, &secret).await
+}
+
+/// `PUT /v1/acl/token/<accessor>`
+pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+    let draft = TokenDraft::read(&call.body)?;
+    let view = call.committed_view().await?;
+    let former = found(&view, accessor(&call)?, call.now(), true)?;
+    if !former.is_local {
+        view.state().only_in_primary(GLOBAL_TOKEN)?;
+    }
+    if former.is_anonymous() {
+        view.state().require(RIGHTS)?;
+    }
+    let expected = former.modified;
+    let token = draft.into_changed(view.state(), former)?;
+    check_description(former, &token.description)?;
+    let proposed = call.propose(Command::PutToken { expected, token: token.clone() }).await?;
+    let token = Token { modified: Revision(proposed.index), ..token };
+    Ok(call.json(&TokenEntry::of(&token, view.state()))?.into_response())
+}
+
+/// `DELETE /v1/acl/token/<accessor>`
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let accessor = accessor(&call)?;
+    if accessor == AccessorId::ANONYMOUS {
+        return Err(HttpError::BadRequest("Delete operation not permitted on the anonymous token".into()));
+    }
+    let view = call.committed_view().await?;
+    if view.caller.accessor() == Some(accessor) {
+        return Err(HttpError::BadRequest("Deletion of the request's authorization token is not permitted".into()));
+    }
+    if view.state().acl().token(accessor, call.now()).is_some() {
+        found(&view, accessor, call.now(), true)?;
+    }
+    call.propose(Command::DeleteToken { accessor }).await?;
+    call.yes()
+}
+
+/// Makes the token and answers it with its secret, this once.
+pub(crate) async fn put_new(call: &Call, token: Token, secret: &Uuid) -> Result<Response, HttpError> {
+    let index = make_new(call, &token).await?;
+    answer_new(call, token, secret, index).await
+}
+
+/// Makes the token; the index of its entry.
+pub(crate) async fn make_new(call: &Call, token: &Token) -> Result<u64, HttpError> {
+    let command = Command::PutToken { expected: Revision::default(), token: token.clone() };
+    let proposed = call.propose(command).await.map_err(|error| match error {
+        HttpError::Rejected(Rejection::Conflict { .. }) => {
+            HttpError::BadRequest("Invalid Token: AccessorID is already in use".into())
+        }
+        HttpError::Rejected(Rejection::AlreadyExists { .. }) => {
+            HttpError::BadRequest("Invalid Token: SecretID is already in use".into())
+        }
+        error => error,
+    })?;
+    Ok(proposed.index)
+}
+
+/// The answer for a token that was made at `index`. Its times come from the state; if this server is too far behind, from here.
+pub(crate) async fn answer_new(call: &Call, token: Token, secret: &Uuid, index: u64) -> Result<Response, HttpError> {
+    let applied = call.state_after(index).await;
+    let made = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, call.now()));
+    let entry = match (&applied, made) {
+        (Some(applied), Some(made)) => TokenEntry::of(made, &applied.state),
+        _ => {
+            let local = call.edge.context.replica.state();
+            TokenEntry::of(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
+        }
+    };
+    Ok(call.json(&entry.with_secret(secret))?.with_secret().into_response())
+}
+
+fn accessor(call: &Call) -> Result<AccessorId, HttpError> {
+    parse_uuid(call.text()).map(AccessorId).ok_or_else(|| not_uuid("token's accessor ID"))
+}
+
+/// The leader ends the tokens of service accounts that are gone: their descriptions say whose they are, and go on saying it.
+fn check_description(former: &Token, description: &str) -> Result<(), HttpError> {
+    let account = former.auth_method.as_ref().and_then(|_| Account::noted(&former.description));
+    if account.is_none() || account == Account::noted(description) {
+        return Ok(());
+    }
+    let text = "the Description of this token says of which service account it is, and the token ends with that account: leave what it says";
+    Err(HttpError::BadRequest(text.into()))
+}
+
+/// The token, if the caller may see or write those of its namespace.
+fn found(view: &View, accessor: AccessorId, now: Timestamp, is_written: bool) -> Result<&Token, HttpError> {
+    // The anonymous token exists before it is first written. It belongs to `default`, and is authorized like any other token.
+    static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);
+    let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
+    let token = view.state().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
+    let token = token.filter(|token| view.may_acl(view.state().namespace_of(token).as_str(), is_written));
+    token.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: {NOT_FOUND}")))
+}
+
+fn is_alive(token: &Token, now: Timestamp) -> bool {
+    token.expires_at.is_none_or(|end| end > now)
+}

@@ -1,0 +1,104 @@
+//! `POST /v1/agent/connect/authorize`, decided on what the servers told last: the same question, decision and answer as a server's.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use axum::response::Response;
+use carrack_authority::{
+    id::{Revision, Serial},
+    intention::{Authorized, ClientId, IntentionsBySource, Known, Request, authorize},
+    revocation::Revocation,
+    time::Timestamp,
+};
+use carrack_daemon::agent::state_cache::UnknownError;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::{HostCall, HostEdge, RIGHTS_WITHIN, of_unknown};
+use crate::http::{
+    error::HttpError,
+    intention::authorize::{Answered, Question, federated_roots},
+    response::Answer,
+};
+
+/// What the servers have told about a connection.
+pub(crate) struct Told {
+    intentions: Arc<IntentionsBySource>,
+    revoked: Arc<BTreeSet<Serial>>,
+}
+
+impl HostEdge {
+    /// What a connection is decided on; waits for a server where this agent does not follow it yet. `secret`: of a token that may see it.
+    pub(crate) async fn told_of(&self, question: &Question, secret: Option<Uuid>) -> Result<Told, UnknownError> {
+        let deadline = Instant::now() + RIGHTS_WITHIN;
+        let intentions = self.followed.intentions(&question.target, secret, deadline).await?;
+        Ok(Told { intentions, revoked: self.followed.revoked(deadline).await? })
+    }
+
+    /// Remembers who wanted to reach whom, and what came of it.
+    pub(crate) fn see(&self, question: &Question, answered: &Authorized) {
+        self.metrics.count_flow(&question.client, &question.target, answered.is_allowed);
+        if let Some(client) = question.client.to_spiffe_id() {
+            self.traffic.see(&client, &question.target, answered);
+        }
+    }
+
+    /// Decides, and counts it. `None`: no server has sent the bundle yet.
+    pub(crate) fn decide(&self, question: &Question, told: &Told, request: Option<&Request>) -> Option<Authorized> {
+        let bundle = self.followed.bundle()?;
+        let revocation = question.serial.filter(|serial| told.revoked.contains(serial)).map(|serial| Revocation {
+            serial,
+            until: Timestamp::EPOCH,
+            // The servers tell agents which, not why: `carrack leaf revoked` shows it.
+            reason: String::new(),
+            revoked_at: Timestamp::EPOCH,
+            created: Revision(0),
+            modified: Revision(0),
+        });
+        let revoked_issuers = &bundle.told.revoked_issuers;
+        let is_any_revoked = revoked_issuers.all().next().is_some();
+        let roots = match &question.client {
+            ClientId::Foreign(id) => {
+                federated_roots(bundle.told.federated_bundles.get(id.trust_domain()).map(String::as_str))
+            }
+            ClientId::Local(_) if question.is_about_issuer(is_any_revoked) => {
+                bundle.told.roots.iter().map(|root| root.made.certificate.clone()).collect()
+            }
+            ClientId::Local(_) => Vec::new(),
+        };
+        let known = Known {
+            trust_domain: &self.identity.trust_domain,
+            default: bundle.told.default_policy,
+            revocation: revocation.as_ref(),
+            revoked_issuers,
+            deleted_namespace: question.deleted_namespace(|name| {
+                bundle.told.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)
+            }),
+            roots: &roots,
+            issuers: &[],
+            now: self.followed.now(),
+        };
+        let about = question.client.source().into_iter().flat_map(|source| told.intentions.about(&source));
+        let answered = authorize(about, &question.connection(request), &known);
+        self.metrics.count_decision(answered.is_allowed, answered.ground);
+        Some(answered)
+    }
+}
+
+pub(super) async fn answer(call: HostCall) -> Result<Response, HttpError> {
+    let question = Question::read(&call.body, &call.namespace().await?, &call.edge.identity.trust_domain)?;
+    call.expect(&question.needs()).await?;
+    let secret = call.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
+    let told = call.edge.told_of(&question, secret).await.map_err(of_unknown)?;
+    // What was waited for took its time: nothing of before a sleep decides, and no token that was deleted meanwhile asks.
+    call.expect(&question.needs()).await?;
+    question.check_client_path(|partner| {
+        let is_named = question.client.source().is_some_and(|source| told.intentions.about(&source).next().is_some());
+        is_named
+            || call.edge.followed.bundle().is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
+    })?;
+    let answered = call.edge.decide(&question, &told, None);
+    let answered = answered.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
+    call.edge.see(&question, &answered);
+    let answer = Answer::json(&Answered::from(answered), call.parameters.is_pretty)?;
+    Ok(answer.with_cache(Some(call.age())).into_response())
+}

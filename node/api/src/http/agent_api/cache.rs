@@ -1,0 +1,107 @@
+//! What an agent says of itself: who it is, what it knows, and how it hears its servers.
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use serde::Serialize;
+
+use super::HostCall;
+use crate::http::{
+    error::HttpError,
+    operator::agent_self::{About, AboutConfig, AboutMember, MemberStatus, Stats, VERSION, about_datacenter},
+    request::authorization::Need,
+    response::Answer,
+};
+
+/// `GET /v1/agent/self`: what clients read to learn the datacenter, and who may read this machine, about it.
+pub(super) async fn about(call: HostCall) -> Result<Response, HttpError> {
+    let (rights, own) = (call.rights().await?, &call.edge.identity);
+    if Need::AgentRead(&own.node).check(rights.accessor, &rights.authorizer).is_err() {
+        return Ok(Answer::json(&about_datacenter(&own.datacenter), call.parameters.is_pretty)?.into_response());
+    }
+    let primary = call.edge.followed.bundle().map(|bundle| bundle.told.primary.to_string());
+    let config = AboutConfig {
+        datacenter: own.datacenter.to_string(),
+        primary_datacenter: primary.unwrap_or_default(),
+        node_name: own.node.to_string(),
+        node_id: None,
+        server: false,
+        version: VERSION,
+    };
+    let (address, datacenter) = (call.edge.address.to_string(), own.datacenter.as_str());
+    let member = AboutMember::new(&own.node, &address, "node", datacenter, MemberStatus::Alive);
+    let member = member.tagged("build", VERSION.to_owned());
+    let servers = call.edge.followed.bundle().map_or(0, |bundle| bundle.told.servers.len());
+    let consul = BTreeMap::from([("server", false.to_string()), ("known_servers", servers.to_string())]);
+    let about = About { config, member, stats: Stats::with([("consul", consul)]) };
+    Ok(Answer::json(&about, call.parameters.is_pretty)?.into_response())
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Cache {
+    node_name: String,
+    datacenter: String,
+    /// The server that is spoken to.
+    server: Option<String>,
+    /// How long ago a server was heard.
+    silent_seconds: Option<u64>,
+    /// Why none is spoken to, or was not at the last try.
+    trouble: Option<String>,
+    /// Why nothing is served now.
+    not_serving: Option<String>,
+    /// How long it answers by what it knows while no server is heard; absent: always.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    staleness_max_seconds: Option<u64>,
+    bundle_revision: Option<u64>,
+    roots: usize,
+    tokens: usize,
+    leaves: Vec<CachedLeaf>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct CachedLeaf {
+    service: String,
+    #[serde(rename = "AccessorID")]
+    accessor: String,
+    serial_number: String,
+    valid_before: String,
+    renews_at: String,
+    failed_renewals: u32,
+}
+
+/// `GET /v1/carrack/agent/cache`: for whoever may read this agent.
+pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
+    let edge = &call.edge;
+    // What it knows is shown also while nothing is served: that is when it is looked for.
+    let not_serving = edge.followed.not_fresh().or_else(|| edge.too_stale());
+    if not_serving.is_none() {
+        call.expect_agent_read().await?;
+    }
+    let (heard, bundle) = (edge.followed.heard(), edge.followed.bundle());
+    let leaves =
+        edge.leaves.list().into_iter().filter(|kept| call.parameters.covers_namespace(kept.service.namespace()));
+    let leaves = leaves.map(|kept| CachedLeaf {
+        service: kept.service.to_string(),
+        accessor: kept.token.to_string(),
+        serial_number: kept.leaf.serial.to_string(),
+        valid_before: kept.leaf.not_after.to_string(),
+        renews_at: kept.renew_at.to_string(),
+        failed_renewals: kept.failures,
+    });
+    let cache = Cache {
+        node_name: edge.identity.node.to_string(),
+        datacenter: edge.identity.datacenter.to_string(),
+        server: heard.server,
+        silent_seconds: heard.at.map(|at| at.elapsed().as_secs()),
+        trouble: heard.trouble,
+        leaves: if not_serving.is_none() { leaves.collect() } else { Vec::new() },
+        not_serving,
+        staleness_max_seconds: edge.staleness_max.map(|most| most.as_secs()),
+        bundle_revision: bundle.as_ref().map(|bundle| bundle.revision.0),
+        roots: bundle.map_or(0, |bundle| bundle.roots().len()),
+        tokens: edge.followed.token_count(),
+    };
+    Ok(Answer::json(&cache, call.parameters.is_pretty)?.into_response())
+}

@@ -1,0 +1,59 @@
+//! What a client of this host asks and the agent does not know: it goes to the server in use, and comes back as that has answered it.
+
+use std::time::Duration;
+
+use axum::http::Method;
+use carrack_daemon::{
+    agent::{server_connection::Link, state_cache::Followed},
+    server::{
+        federation::{
+            forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
+            wan::WAN_MESSAGE_BYTES_MAX,
+        },
+        grpc_client::reason,
+    },
+};
+use carrack_proto::{
+    agent::calls_client::CallsClient,
+    convert::agent::{call_to_wire, called_from_wire},
+};
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use crate::http::error::{HttpError, RETRY_AFTER};
+
+/// How long a client waits while no server is followed: an agent that has lost one has the next by then.
+const REACHED_WITHIN: Duration = Duration::from_secs(3);
+
+/// Has the server that the agent follows answer a request, within this time.
+pub(crate) async fn call(
+    link: &Link,
+    followed: &Followed,
+    request: ForwardedRequest,
+    duration: Duration,
+) -> Result<ForwardedResponse, HttpError> {
+    let is_write = request.method != Method::GET;
+    let channel = link.channel(REACHED_WITHIN).await.ok_or_else(|| {
+        let trouble = followed.heard().trouble.unwrap_or_else(|| "none has been asked yet".into());
+        HttpError::NoServerReachable(trouble)
+    })?;
+    let client = CallsClient::new(channel).max_decoding_message_size(WAN_MESSAGE_BYTES_MAX);
+    let mut client = client.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
+    let answering = async {
+        let mut answers = client.call(call_to_wire(&to_wire(request))).await?.into_inner();
+        answers.message().await?.ok_or_else(|| Status::unavailable("the server has ended without an answer"))
+    };
+    let answered = timeout(duration, answering).await;
+    let answered = answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server has not answered in time")));
+    let answer = answered.map_err(|status| match status.code() {
+        Code::Unimplemented => HttpError::NotOffered(
+            "the servers of this agent are of an older release, which answers this at their own ports alone".into(),
+        ),
+        Code::ResourceExhausted => HttpError::RateLimited { retry_after: RETRY_AFTER },
+        Code::InvalidArgument | Code::OutOfRange => HttpError::BadRequest(status.message().into()),
+        _ if is_write => HttpError::OutcomeUnknown(reason(&status)),
+        _ => HttpError::Unavailable(reason(&status)),
+    })?;
+    let answered = called_from_wire(&answer).and_then(response_from_wire);
+    answered.map_err(|error| HttpError::Internal(format!("a server's answer cannot be read: {error}")))
+}

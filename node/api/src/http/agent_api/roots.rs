@@ -1,0 +1,30 @@
+//! The bundle, as the servers told it last: every verifier may have it.
+
+use axum::response::Response;
+use tokio::time::{Instant, timeout_at};
+
+use super::HostCall;
+use crate::http::{ca::roots::AgentBundle, error::HttpError};
+
+/// `GET /v1/agent/connect/ca/roots`, `GET /v1/connect/ca/roots`
+pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
+    let deadline = Instant::now() + call.wait();
+    let mut bundles = call.edge.followed.bundles();
+    loop {
+        call.fresh()?;
+        let held = bundles.borrow_and_update().clone();
+        let held = held.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
+        let bundle = AgentBundle {
+            trust_domain: held.told.trust_domain.to_string(),
+            cluster: held.told.cluster.to_string(),
+            roots: held.roots().iter().collect(),
+            index: held.revision.0,
+            freshness: call.freshness(),
+        };
+        if let Some(answer) = bundle.answer(&call.parameters, Instant::now() >= deadline)? {
+            return Ok(answer);
+        }
+        // Whether one came or the time is over: it is looked at again.
+        drop(timeout_at(deadline, bundles.changed()).await);
+    }
+}

@@ -1,0 +1,420 @@
+//! The CA configuration with Consul's keys. Each key of a PUT replaces what was there and an absent one takes its default, except those
+//! of the root: absent, they stay. What means another root begins a rotation, which is waited for as long as Consul's clients expect.
+//! With a `ModifyIndex` it is compared and set, as with Consul; `cas` in the query does so for a configuration that was never changed too. No
+//! answer holds a key.
+
+mod external_provider;
+mod update;
+
+use std::time::Duration;
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::Revision,
+    key::KeyKind,
+    levels::WRITTEN_CONFIG,
+    root::{Ca, NewRoot, Root, RootPhase},
+    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    x509::{
+        CertificateFacts,
+        supplied::{SuppliedError, is_same_root},
+    },
+};
+use carrack_base::log;
+use carrack_integrations::provider::{ProviderError, RootRequest, SuppliedRoot, SuppliedRootError, external::Settings};
+use carrack_raft::error_chain::chain_of;
+use serde::Serialize;
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+pub(in crate::http) use self::{
+    external_provider::{Chosen, read_settings},
+    update::passed_on,
+};
+use self::{
+    external_provider::{configured, shown},
+    update::{Key, Wanted},
+};
+use super::rotation::{active, involves_external_provider, is_bridged, is_requested, signs_bridge};
+use crate::http::{
+    error::HttpError,
+    request::context::{Call, View},
+    response::Answer,
+    span,
+};
+
+/// Consul's name of the provider whose root key the servers hold themselves; carrack's own is accepted beside it.
+const PROVIDER: &str = "consul";
+const PROVIDERS: [&str; 5] = [PROVIDER, "builtin", VAULT, HSM, AWS];
+/// Vault and OpenBao.
+const VAULT: &str = "vault";
+/// AWS Private CA.
+const AWS: &str = "aws-pca";
+/// HSMs.
+const HSM: &str = "pkcs11";
+
+/// Says that the next root may be without a bridge.
+const FLAG: &str = "ForceWithoutCrossSigning";
+
+/// How long a rotation is waited for.
+const ACTIVATED_WITHIN: Duration = Duration::from_secs(30);
+/// How long the whole takes, reading and writing the log included: another datacenter may wait for it.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(36);
+
+/// Consul's form of the configuration.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Configuration {
+    provider: String,
+    /// As it was written last, if that is known and still holds: Terraform compares it with what it wrote.
+    config: Value,
+    /// What holds, with every key.
+    effective: Keys,
+    state: Option<()>,
+    force_without_cross_signing: bool,
+    create_index: u64,
+    modify_index: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct Keys {
+    #[serde(rename = "CSRMaxConcurrent")]
+    csr_max_concurrent: u32,
+    #[serde(rename = "CSRMaxPerSecond")]
+    csr_max_per_second: u32,
+    #[serde(rename = "IntermediateCertTTL")]
+    intermediate_cert_ttl: String,
+    #[serde(rename = "LeafCertTTL")]
+    leaf_cert_ttl: String,
+    #[serde(rename = "PrivateKeyBits")]
+    private_key_bits: u32,
+    #[serde(rename = "PrivateKeyType")]
+    private_key_type: &'static str,
+    #[serde(rename = "RootCertTTL")]
+    root_cert_ttl: String,
+    #[serde(rename = "RotationPeriod", skip_serializing_if = "Option::is_none")]
+    rotation_period: Option<String>,
+    /// The settings of a provider outside of the servers, without secrets.
+    #[serde(flatten)]
+    outside: Map<String, Value>,
+}
+
+/// What a change would do.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Plan {
+    /// Whether it begins a rotation.
+    rotates: bool,
+    /// Whether a bridge leads from the active root to the next one.
+    bridged: bool,
+    /// What the next root is.
+    next_root: Option<String>,
+}
+
+/// `GET /v1/connect/ca/configuration`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let read = |view: &View| {
+        let provider = configured(view.state());
+        // Right after it has joined a server cannot open the settings: it shows the rest.
+        let settings = provider.and_then(|provider| call.edge.context.providers.outside().settings(provider).ok());
+        shape(view.state(), settings.as_ref())
+    };
+    call.read(WatchKey::CaConfig, read).await
+}
+
+/// `PUT /v1/connect/ca/configuration`
+pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
+    let began = Instant::now();
+    let wanted = Wanted::read(&call.body)?;
+    let view = call.committed_view().await?;
+    check_index_is_of_primary(&wanted, view.state())?;
+    view.state().only_in_primary("the CA configuration")?;
+    let stored = view.state().ca_config();
+    wanted.config.validate().map_err(|error| HttpError::BadRequest(error.to_string()))?;
+    let chosen = match &wanted.outside {
+        Some(settings) => {
+            let request = next_root(&call, view.state(), &wanted)?;
+            Chosen::outside(&call, view.state(), request, settings).await?
+        }
+        None => Chosen::builtin(view.state()),
+    };
+    let supplied = wanted.supplied.as_ref().map(|supplied| import(&call, view.state(), &wanted, supplied));
+    let supplied = supplied.transpose()?;
+    let key = match &supplied {
+        None => wanted.key(stored.config.key_kind)?,
+        Some(supplied) => wanted.key_beside(stored.config.key_kind, supplied.key_kind())?,
+    };
+    let config = wanted.config_with(key.kind());
+    let root = match (supplied, key) {
+        (Some(Imported::New(made)), _) => Some(WantedRoot::Supplied(made)),
+        (None, key) if let Some(provider) = chosen.moves_to.clone() => {
+            Some(WantedRoot::Made { provider, key_kind: key.kind() })
+        }
+        (None, Key::Other(key_kind)) => Some(made_by_provider(&call, view.state(), key_kind)?),
+        (Some(Imported::Active(_) | Imported::UnderWay(_)) | None, _) => None,
+    };
+    let mut rotation = root.map(|root| rotation_to(&call, view.state(), root, &wanted)).transpose()?.map(Box::new);
+    let is_plan = call.parameters.flag("plan")?;
+    // New settings for the active provider are not stored yet, and its old ones may no longer work.
+    let is_external = chosen.record.is_none()
+        && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
+    if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || is_external || chosen.moves_to.is_some()) {
+        // Before a provider is written for nothing.
+        view.state().check_may_rotate()?;
+        rotation.is_bridged =
+            rotation.is_bridged && signs_bridge(&call, view.state(), wanted.without_cross_signing, FLAG).await?;
+    }
+    let rotation_period = wanted.rotation_period.unwrap_or(view.state().rotation_period());
+    if is_plan {
+        let (rotates, bridged) = (rotation.is_some(), rotation.as_ref().is_some_and(|rotation| rotation.is_bridged));
+        return Ok(call.json(&Plan { rotates, bridged, next_root: chosen.next_root })?.into_response());
+    }
+    if let Some((expected, provider)) = chosen.record {
+        log::warn!(
+            id = provider.id,
+            place = provider.place,
+            accessor = view.caller.accessor().map(log::display),
+            "an operator writes a CA provider"
+        );
+        call.propose(Command::PutOutsideProvider { expected, provider }).await?;
+    }
+    let is_same = config == stored.config && rotation_period == view.state().rotation_period();
+    if is_same && rotation.is_none() {
+        describe(&call, stored.modified, &wanted).await;
+        return match under_way(view.state()) {
+            // The same once more: its client did not hear how it ended.
+            Some(id) => activated(&call, id, began).await,
+            None => Ok(Answer::empty().into_response()),
+        };
+    }
+    let read = call.parameters.number("cas")?.or(wanted.modify_index);
+    let expected = read.map_or(stored.modified, Revision);
+    let rotates = rotation.is_some();
+    log::warn!(
+        rotates,
+        accessor = view.caller.accessor().map(log::display),
+        "an operator changes the CA configuration"
+    );
+    let proposed = call.propose(Command::SetCaConfig { expected, config, rotation_period, rotation }).await?;
+    describe(&call, Revision(proposed.index), &wanted).await;
+    if !rotates {
+        return Ok(Answer::empty().into_response());
+    }
+    activated(&call, Revision(proposed.index), began).await
+}
+
+/// Keeps the words in which the configuration was written. The configuration holds without them.
+async fn describe(call: &Call, expected: Revision, wanted: &Wanted) {
+    let applied = call.edge.context.replica.state();
+    if !applied.state.supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
+        return;
+    }
+    let keys = wanted.keys.clone();
+    if let Err(error) = call.propose(Command::DescribeCaConfig { expected, keys }).await {
+        log::debug!(%error, "the words in which the CA configuration was written are not kept");
+    }
+}
+
+/// The root that the configuration wants, if it is another one.
+fn next_root(call: &Call, state: &State, wanted: &Wanted) -> Result<RootRequest, HttpError> {
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    Ok(RootRequest {
+        key_kind: wanted.key(state.ca_config().config.key_kind)?.kind(),
+        ttl: wanted.config.root_ttl,
+        lives_below: (wanted.config.leaf_ttl, wanted.config.intermediate_ttl),
+        ..RootRequest::new(state, cluster, call.now(), format!("next-{}", state.index()))
+    })
+}
+
+/// The rotation that an earlier change of the configuration has begun, and that has not activated its root.
+fn under_way(state: &State) -> Option<Revision> {
+    let rotation = state.rotation()?;
+    let is_of_configuration = rotation.cause == RotationCause::Configuration && rotation.activated_at.is_none();
+    is_of_configuration.then_some(rotation.id)
+}
+
+/// The answer when a rotation has activated its root, or goes on for longer than clients wait.
+async fn activated(call: &Call, id: Revision, began: Instant) -> Result<Response, HttpError> {
+    let deadline = (Instant::now() + ACTIVATED_WITHIN).min(began + ANSWERED_WITHIN);
+    wait_for_activation(call, id, deadline).await?;
+    Ok(Answer::empty().with_rotation(id.0).into_response())
+}
+
+/// A root that the operator supplies.
+enum Imported {
+    /// It is the active one already.
+    Active(KeyKind),
+    /// The rotation under way leads to it.
+    UnderWay(KeyKind),
+    /// It is another one.
+    New(Box<NewRoot>),
+}
+
+impl Imported {
+    fn key_kind(&self) -> KeyKind {
+        match self {
+            Self::Active(kind) | Self::UnderWay(kind) => *kind,
+            Self::New(made) => made.key_kind,
+        }
+    }
+}
+
+fn import(
+    call: &Call,
+    state: &State,
+    wanted: &Wanted,
+    (private_key, root_cert): &(Zeroizing<String>, String),
+) -> Result<Imported, HttpError> {
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    let supplied = SuppliedRoot {
+        private_key: private_key.clone(),
+        root_cert: root_cert.clone(),
+        leaf_ttl: wanted.config.leaf_ttl,
+        intermediate_ttl: wanted.config.intermediate_ttl,
+        force_without_cross_signing: wanted.without_cross_signing,
+    };
+    let request =
+        RootRequest { ttl: wanted.config.root_ttl, ..RootRequest::new(state, cluster, call.now(), "supplied") };
+    match call.edge.context.builtin.import_root(&supplied, &request) {
+        Ok(made) => {
+            check_supplied_root(state, &made)?;
+            Ok(Imported::New(Box::new(made)))
+        }
+        Err(ProviderError::Supplied(refused)) => match in_bundle(&refused, root_cert, state) {
+            Some(root) if root.phase == RootPhase::Active => active_again(state, root),
+            Some(root) if root.phase == RootPhase::Prepared => Ok(Imported::UnderWay(root.made.key_kind)),
+            Some(_) => Err(HttpError::Conflict(format!(
+                "{refused}; it is a root that was left, and drains: `carrack ca rollback` makes the one before the active one active again, \
+                 any other one can be brought again when it has left the bundle"
+            ))),
+            None => Err(HttpError::BadRequest(refused.to_string())),
+        },
+        Err(error) => Err(HttpError::Unavailable(chain_of(&error))),
+    }
+}
+
+/// Refuses a root whose key is banned, or that older servers, datacenters or agents could not read. Plans run this check too.
+pub(crate) fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), HttpError> {
+    state.check_not_banned(root)?;
+    let facts = CertificateFacts::read(root.certificate.as_bytes());
+    let facts = facts.map_err(|error| HttpError::Internal(format!("the root cannot be read again: {error}")))?;
+    Ok(state.require_readers_of_root(&facts)?)
+}
+
+/// The root of the bundle because of which one was refused that is the same: written again, as Consul's clients do with what they have in
+/// a file.
+fn in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
+    let SuppliedRootError::Certificates(SuppliedError::AlreadyHere { other, .. }) = refused else { return None };
+    let root = state.roots(Ca::Mesh).find(other)?;
+    (root_cert.trim().is_empty() || is_same_root(root_cert, &root.made, state.now())).then_some(root)
+}
+
+/// The active root is brought: nothing is to be done, unless a rotation leads away from it.
+fn active_again(state: &State, root: &Root) -> Result<Imported, HttpError> {
+    match state.rotation() {
+        Some(rotation) if rotation.former == root.made.id => Err(HttpError::Conflict(format!(
+            "this root is the active one, and rotation {} leads away from it: `carrack ca rollback` takes that back",
+            rotation.id
+        ))),
+        _ => Ok(Imported::Active(root.made.key_kind)),
+    }
+}
+
+fn made_by_provider(call: &Call, state: &State, key_kind: KeyKind) -> Result<WantedRoot, HttpError> {
+    let provider = active(state)?.made.provider.clone();
+    call.edge.context.providers.named(state, &provider).map_err(|error| HttpError::Unavailable(error.to_string()))?;
+    Ok(WantedRoot::Made { provider, key_kind })
+}
+
+fn rotation_to(call: &Call, state: &State, root: WantedRoot, wanted: &Wanted) -> Result<RotationRequest, HttpError> {
+    let (active, providers) = (active(state)?, &call.edge.context.providers);
+    let may_be_without = wanted.without_cross_signing;
+    let times = (call.now(), wanted.config.leaf_ttl);
+    let is_bridged = is_bridged(state, active, providers, times, may_be_without, FLAG)?
+        && is_requested(state, active, &root, providers, may_be_without, FLAG)?;
+    Ok(RotationRequest {
+        cause: RotationCause::Configuration,
+        expected_active: active.made.id,
+        wanted: root,
+        is_bridged,
+        pauses_before_activation: false,
+        ack_timeout: ACK_TIMEOUT,
+    })
+}
+
+/// Waits a while until a rotation has activated its root; one that takes longer goes on by itself.
+async fn wait_for_activation(call: &Call, id: Revision, deadline: Instant) -> Result<(), HttpError> {
+    let replica = &call.edge.context.replica;
+    let mut root = None;
+    while Instant::now() < deadline {
+        let applied = replica.state();
+        match applied.state.rotation().filter(|rotation| rotation.id == id) {
+            Some(rotation) if rotation.activated_at.is_some() => return Ok(()),
+            Some(rotation) => root = rotation.root,
+            None => {
+                let root = root.and_then(|id| applied.state.roots(Ca::Mesh).find(&id));
+                let last = applied.state.last_rotation().filter(|last| last.rotation.id == id);
+                let was_active = root.is_some_and(|root| root.activation > 0)
+                    || last.is_some_and(|last| last.rotation.activated_at.is_some());
+                return if was_active { Ok(()) } else { Err(given_up(id)) };
+            }
+        }
+        let seen = applied.state.modified(&WatchKey::Rotation);
+        if let Err(error) = replica.wait_for(WatchKey::Rotation, seen, deadline).await {
+            log::debug!(%error, "a rotation is not waited for");
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn given_up(id: Revision) -> HttpError {
+    HttpError::Conflict(format!(
+        "rotation {id}, which this change began, was rolled back before it activated its root: the previous type of key applies again, and \
+         the other changes stay"
+    ))
+}
+
+/// A secondary shows indexes of its own log, and what is written is compared in the primary's: one means nothing in the other, and
+/// equal numbers would be chance.
+fn check_index_is_of_primary(wanted: &Wanted, state: &State) -> Result<(), HttpError> {
+    let (Some(index), Some(primary)) = (wanted.modify_index, state.primary()) else { return Ok(()) };
+    Err(HttpError::BadRequest(format!(
+        "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter `{primary}`, whose indexes are \
+         others than those that are read here; read it and write it with `?dc={primary}`, or leave ModifyIndex out"
+    )))
+}
+
+/// `settings`: those of the provider that is configured, if this server can open them.
+fn shape(state: &State, settings: Option<&Settings>) -> Result<Configuration, HttpError> {
+    let provider = configured(state);
+    let (stored, rotation_period) = (state.ca_config(), state.rotation_period());
+    let config = &stored.config;
+    let effective = Keys {
+        csr_max_concurrent: config.csr_max_concurrent,
+        csr_max_per_second: config.csr_max_per_second,
+        intermediate_cert_ttl: span::format(config.intermediate_ttl),
+        leaf_cert_ttl: span::format(config.leaf_ttl),
+        private_key_bits: config.key_kind.consul_bits(),
+        private_key_type: config.key_kind.consul_type(),
+        root_cert_ttl: span::format(config.root_ttl),
+        rotation_period: rotation_period.map(span::format),
+        outside: settings.map(shown).unwrap_or_default(),
+    };
+    let written = state.written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());
+    let config = written.map_or_else(|| serde_json::to_value(&effective), Ok);
+    Ok(Configuration {
+        provider: provider.map_or_else(|| PROVIDER.to_owned(), |provider| provider.kind.clone()),
+        config: config.map_err(|error| HttpError::Internal(error.to_string()))?,
+        effective,
+        state: None,
+        force_without_cross_signing: false,
+        create_index: stored.created.0,
+        modify_index: stored.modified.0,
+    })
+}
+
+#[cfg(test)]
+mod tests;

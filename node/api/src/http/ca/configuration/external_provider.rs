@@ -1,0 +1,373 @@
+//! A CA provider outside of the servers, among the keys of the CA configuration: read, tried, and recorded before the root moves to it.
+
+use std::collections::BTreeMap;
+
+use carrack_authority::{
+    State,
+    external_ca::OutsideProvider,
+    id::Revision,
+    root::{Ca, Root},
+};
+use carrack_base::log;
+use carrack_integrations::provider::{
+    ProviderError, RootRequest,
+    aws::AwsSettings,
+    builtin::BUILTIN,
+    external::Settings,
+    pkcs11::{HsmSettings, Pin},
+    vault::settings::{Login, VaultSettings},
+};
+use carrack_raft::error_chain::chain_of;
+use serde_json::{Map, Value, json};
+
+use super::{AWS, HSM, PROVIDERS, VAULT};
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, json_fields::Fields},
+};
+
+/// What the provider that is asked for means for the root.
+#[derive(Default)]
+pub(in crate::http) struct Chosen {
+    /// What is to be recorded first, and the record that it replaces.
+    pub(super) record: Option<(Revision, Box<OutsideProvider>)>,
+    /// The provider that the root moves to; `None`: it stays where it is.
+    pub(super) moves_to: Option<String>,
+    /// What the next root is, in words.
+    pub(super) next_root: Option<String>,
+}
+
+/// The provider outside of the servers that holds the active root, or the one to which a rotation leads; `None`: the servers hold it.
+pub(super) fn configured(state: &State) -> Option<&OutsideProvider> {
+    let to_make =
+        state.rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
+    let provider = to_make.or_else(|| configured_root(state).map(|root| root.made.provider.as_str()))?;
+    state.outside_provider(provider).map(|provider| &**provider)
+}
+
+/// The root to which a rotation leads, or the active one; `None`: it is yet to be made.
+fn configured_root(state: &State) -> Option<&Root> {
+    let roots = state.roots(Ca::Mesh);
+    let next = match state.rotation() {
+        Some(rotation) if rotation.to_make.is_some() => return None,
+        Some(rotation) => rotation.root.and_then(|id| roots.find(&id)),
+        None => None,
+    };
+    next.or_else(|| roots.active()).map(|root| &**root)
+}
+
+impl Chosen {
+    /// The servers hold the root themselves.
+    pub(super) fn builtin(state: &State) -> Self {
+        Self { moves_to: configured(state).map(|_| BUILTIN.to_owned()), ..Self::default() }
+    }
+
+    /// A provider with these settings, which is asked whether it can be used.
+    pub(super) async fn outside(
+        call: &Call,
+        state: &State,
+        request: RootRequest,
+        settings: &Settings,
+    ) -> Result<Self, HttpError> {
+        let moved = Self::moved(call, state, settings).await;
+        let (recorded, settings) = Self::record(call, moved.or_else(|| at_place(state, settings)), &request, settings)?;
+        let stays = configured(state).is_some_and(|it| it.id == recorded.id);
+        let changes_key = request.key_kind != state.ca_config().config.key_kind;
+        if stays && recorded.new.is_none() && !changes_key {
+            return Ok(Self::default());
+        }
+        let provider = call.edge.context.providers.with_settings(settings.kind(), &settings);
+        // A policy stands last in an error, to be copied.
+        let refused =
+            |error: ProviderError| HttpError::BadRequest(format!("nothing was changed: {}", chain_of(&error)));
+        let root = configured_root(state).filter(|_| stays);
+        if let Some(root) = root {
+            provider.watch(Some(root)).await.map_err(refused)?;
+        }
+        let next_root = match root.is_none() || changes_key || settings.name_next_key() {
+            true => Some(provider.try_next(&request).await.map_err(refused)?),
+            false => None,
+        };
+        let (moves_to, next_root) =
+            if stays { (None, next_root.filter(|_| changes_key)) } else { (Some(recorded.id), next_root) };
+        Ok(Self { record: recorded.new, moves_to, next_root })
+    }
+
+    /// The record of the active root's provider, if that has moved to a place that nobody has recorded: its key is there.
+    async fn moved<'a>(call: &Call, state: &'a State, settings: &Settings) -> Option<&'a OutsideProvider> {
+        let active = state.roots(Ca::Mesh).active()?;
+        let record = state.outside_provider(&active.made.provider).filter(|record| record.kind == settings.kind())?;
+        if at_place(state, settings).is_some() || settings.check().is_err() {
+            return None;
+        }
+        let there = call.edge.context.providers.with_settings(settings.kind(), settings);
+        // What does not answer here is asked again, and says why.
+        there.holds(active).await.is_ok_and(|holds| holds).then_some(&**record)
+    }
+
+    /// The record of settings, and the settings with the secrets that were left out: one that is there, if it is the same place.
+    pub(in crate::http) fn recorded(
+        call: &Call,
+        state: &State,
+        request: &RootRequest,
+        settings: &Settings,
+    ) -> Result<(Recorded, Settings), HttpError> {
+        Self::record(call, at_place(state, settings), request, settings)
+    }
+
+    /// `found`: the record that the settings replace.
+    fn record(
+        call: &Call,
+        found: Option<&OutsideProvider>,
+        request: &RootRequest,
+        settings: &Settings,
+    ) -> Result<(Recorded, Settings), HttpError> {
+        let opener = call.edge.context.providers.outside();
+        let unreadable = |error: ProviderError| HttpError::Unavailable(chain_of(&error));
+        let former = found.map(|found| opener.settings(found)).transpose().map_err(unreadable)?;
+        let settings = match &former {
+            Some(former) => settings.clone().with_secrets_of(former),
+            None => settings.clone(),
+        };
+        settings.check().map_err(|why| HttpError::BadRequest(format!("{why}; nothing was changed")))?;
+        if let Some(found) = found.filter(|_| former.as_ref() == Some(&settings)) {
+            return Ok((Recorded { id: found.id.clone(), new: None }, settings));
+        }
+        let record = opener.record(&settings, found, &request.seal_to, call.now()).map_err(unreadable)?;
+        let expected = found.map_or_else(Revision::default, |found| found.modified);
+        Ok((Recorded { id: record.id.clone(), new: Some((expected, Box::new(record))) }, settings))
+    }
+}
+
+/// The record of a provider at the place of these settings.
+fn at_place<'a>(state: &'a State, settings: &Settings) -> Option<&'a OutsideProvider> {
+    let mut records = state.outside_providers().map(|record| &**record);
+    records.find(|it| it.kind == settings.kind() && it.place == settings.place())
+}
+
+/// The record of a provider.
+pub(in crate::http) struct Recorded {
+    /// The provider's id.
+    pub(in crate::http) id: String,
+    /// What is to be written, and what it replaces; `None`: it is recorded so.
+    pub(in crate::http) new: Option<(Revision, Box<OutsideProvider>)>,
+}
+
+/// The settings of a provider outside of the servers; `None`: the servers hold the root.
+pub(in crate::http) fn read_settings(provider: &str, keys: &mut Fields) -> Result<Option<Settings>, HttpError> {
+    match provider {
+        VAULT => read_vault(keys).map(Some),
+        HSM => read_hsm(keys).map(Some),
+        AWS => read_aws(keys).map(Some),
+        provider => check_provider(provider).map(|()| None),
+    }
+}
+
+fn check_provider(provider: &str) -> Result<(), HttpError> {
+    match provider {
+        provider if PROVIDERS.contains(&provider) => Ok(()),
+        "external" => Err(HttpError::NotImplemented(
+            "this CA provider is not offered here; nothing was changed. A root of another CA is brought with PrivateKey and RootCert, or \
+             certified with `carrack ca csr`"
+                .into(),
+        )),
+        _ => Err(HttpError::BadRequest(format!("unknown CA provider; known are {}", PROVIDERS.join(", ")))),
+    }
+}
+
+/// The settings of AWS Private CA, by Consul's names.
+fn read_aws(keys: &mut Fields) -> Result<Settings, HttpError> {
+    Ok(Settings::Aws(AwsSettings {
+        existing_arn: keys.some_text("ExistingARN")?,
+        region: keys.some_text("Region")?,
+        endpoint: keys.some_text("Endpoint")?,
+        deletes_on_exit: keys.flag("DeleteOnExit")?.unwrap_or_default(),
+    }))
+}
+
+/// The settings of an HSM.
+fn read_hsm(keys: &mut Fields) -> Result<Settings, HttpError> {
+    let (text, file, variable) = (keys.some_text("Pin")?, keys.some_text("PinFile")?, keys.some_text("PinVariable")?);
+    let pin = match (text, file, variable) {
+        (None, None, None) => Pin::Unset,
+        (Some(pin), None, None) => Pin::Text(pin.trim_end_matches(['\r', '\n']).to_owned().into()),
+        (None, Some(path), None) => Pin::File(path),
+        (None, None, Some(name)) => Pin::Variable(name),
+        _ => return Err(HttpError::BadRequest("of Pin, PinFile and PinVariable one can be given, and no more".into())),
+    };
+    let module = keys.some_text("Module")?.unwrap_or_default();
+    let (token, key) = (keys.some_text("TokenLabel")?.unwrap_or_default(), keys.some_text("KeyLabel")?);
+    Ok(Settings::Hsm(HsmSettings { module, token, pin, key }))
+}
+
+/// The settings of a Vault among the keys of the configuration, by Consul's names.
+fn read_vault(keys: &mut Fields) -> Result<Settings, HttpError> {
+    let address = keys.some_text("Address")?.unwrap_or_default();
+    let (token, token_file) = (keys.some_text("Token")?, keys.some_text("TokenFile")?);
+    let login = match (token, token_file, keys.take("AuthMethod")) {
+        (None, None, None) => Login::Unset,
+        (Some(token), None, None) => Login::Token(token.trim().to_owned().into()),
+        (None, Some(path), None) => Login::TokenFile(path),
+        (None, None, Some(method)) => read_method(method)?,
+        _ => {
+            return Err(HttpError::BadRequest(
+                "of Token, TokenFile and AuthMethod one can be given, and no more".into(),
+            ));
+        }
+    };
+    if keys.flag("TLSSkipVerify")?.unwrap_or_default() {
+        let text =
+            "TLSSkipVerify is not taken: anybody could pose as the Vault and take the token; give its CA in CAFile";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    let path = |path: Option<String>| path.unwrap_or_default().trim_matches('/').to_owned();
+    let settings = VaultSettings {
+        address: address.trim().trim_end_matches('/').to_owned(),
+        namespace: path(keys.some_text("Namespace")?),
+        root_namespace: keys.some_text("RootPKINamespace")?.map(|text| path(Some(text))),
+        root_path: path(keys.some_text("RootPKIPath")?),
+        login,
+        ca_file: keys.some_text("CAFile")?,
+        ca_path: keys.some_text("CAPath")?,
+        cert_file: keys.some_text("CertFile")?,
+        key_file: keys.some_text("KeyFile")?,
+        tls_server_name: keys.some_text("TLSServerName")?,
+    };
+    // Consul lets Vault sign leaves in a second mount; here the servers' own issuers do.
+    let is_without_use =
+        keys.some_text("IntermediatePKIPath")?.is_some() | keys.some_text("IntermediatePKINamespace")?.is_some();
+    if is_without_use {
+        log::info!(
+            "IntermediatePKIPath has no use here: the servers' own issuers sign leaves, and Vault signs the issuers"
+        );
+    }
+    Ok(Settings::Vault(settings))
+}
+
+fn read_method(method: Value) -> Result<Login, HttpError> {
+    let mut method = Fields::of_value("AuthMethod", method)?;
+    let kind = method.some_text("Type")?.unwrap_or_default().to_lowercase();
+    let mount = method.some_text("MountPath")?;
+    let parameters = method.take("Params").unwrap_or_default();
+    method.finish()?;
+    let parameters = match parameters {
+        Value::Object(parameters) => parameters,
+        Value::Null => Map::new(),
+        _ => return Err(HttpError::BadBody("the field `Params` of AuthMethod must be an object".into())),
+    };
+    let text = |(name, value): (String, Value)| match value {
+        Value::String(text) => Ok((name, text.into())),
+        Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string().into())),
+        _ => Err(HttpError::BadBody(
+            "each field of `Params` of AuthMethod must be a text, a number, or true or false".into(),
+        )),
+    };
+    let parameters = parameters.into_iter().map(text).collect::<Result<BTreeMap<_, _>, _>>()?;
+    let mount = mount.map_or_else(|| kind.clone(), |mount| mount.trim_matches('/').to_owned());
+    Ok(Login::Method { kind, mount, parameters })
+}
+
+/// The parameters of an auth method that are no secrets.
+const SHOWN_PARAMETERS: [&str; 7] =
+    ["role", "role_id", "username", "token_path", "path", "role_id_file_path", "secret_id_file_path"];
+
+/// The settings for whoever reads the configuration, without secrets.
+pub(super) fn shown(settings: &Settings) -> Map<String, Value> {
+    let vault = match settings {
+        Settings::Vault(vault) => vault,
+        Settings::Hsm(hsm) => return shown_hsm(hsm),
+        Settings::Aws(aws) => return shown_aws(aws),
+    };
+    let VaultSettings { address, namespace, root_namespace, root_path, login, .. } = vault;
+    let mut shown = Map::new();
+    let mut put = |key: &str, value: Option<&String>| {
+        value.filter(|value| !value.is_empty()).map(|value| shown.insert(key.into(), value.clone().into()));
+    };
+    put("Address", Some(address));
+    put("RootPKIPath", Some(root_path));
+    put("Namespace", Some(namespace));
+    put("RootPKINamespace", root_namespace.as_ref());
+    put("CAFile", vault.ca_file.as_ref());
+    put("CAPath", vault.ca_path.as_ref());
+    put("CertFile", vault.cert_file.as_ref());
+    put("KeyFile", vault.key_file.as_ref());
+    put("TLSServerName", vault.tls_server_name.as_ref());
+    match login {
+        Login::Unset | Login::Token(_) => {}
+        Login::TokenFile(path) => put("TokenFile", Some(path)),
+        Login::Method { kind, mount, parameters } => {
+            let public = parameters.iter().filter(|(name, _)| SHOWN_PARAMETERS.contains(&name.as_str()));
+            let public: Map<String, Value> =
+                public.map(|(name, value)| (name.clone(), value.expose().into())).collect();
+            shown.insert("AuthMethod".into(), json!({ "Type": kind, "MountPath": mount, "Params": public }));
+        }
+    }
+    shown
+}
+
+fn shown_aws(settings: &AwsSettings) -> Map<String, Value> {
+    let AwsSettings { existing_arn, region, endpoint, deletes_on_exit } = settings;
+    let shown = [("ExistingARN", existing_arn), ("Region", region), ("Endpoint", endpoint)].into_iter();
+    let shown = shown.filter_map(|(name, value)| Some((name.to_owned(), value.clone()?.into())));
+    shown.chain([("DeleteOnExit".to_owned(), (*deletes_on_exit).into())]).collect()
+}
+
+fn shown_hsm(settings: &HsmSettings) -> Map<String, Value> {
+    let HsmSettings { module, token, pin, key } = settings;
+    let pin = match pin {
+        Pin::Unset | Pin::Text(_) => None,
+        Pin::File(path) => Some(("PinFile", path)),
+        Pin::Variable(name) => Some(("PinVariable", name)),
+    };
+    let shown = [("Module", module), ("TokenLabel", token)].into_iter();
+    let shown = shown.chain(pin).chain(key.as_ref().map(|key| ("KeyLabel", key)));
+    shown.map(|(name, value)| (name.to_owned(), value.clone().into())).collect()
+}
+
+/// The keys of a configuration as they were written, but for those that are secrets.
+pub(super) fn without_secrets(config: &Value) -> String {
+    let is = |name: &str, key: &str| name.replace('_', "").eq_ignore_ascii_case(key);
+    let mut keys = config.as_object().cloned().unwrap_or_default();
+    keys.retain(|name, _| !["PrivateKey", "Token", "Pin"].iter().any(|secret| is(name, secret)));
+    let methods =
+        keys.iter_mut().filter(|(name, _)| is(name, "AuthMethod")).filter_map(|(_, value)| value.as_object_mut());
+    for parameters in methods.flat_map(|method| method.iter_mut().filter(|(name, _)| is(name, "Params"))) {
+        if let Some(parameters) = parameters.1.as_object_mut() {
+            parameters.retain(|name, _| SHOWN_PARAMETERS.contains(&name.as_str()));
+        }
+    }
+    Value::Object(keys).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WRITTEN: &str = r#"{"address":"http://localhost:8200/","auth_method":{"type":"approle",
+        "params":{"role_id":"r","secret_id":"hidden"}},"root_pki_path":"connect-root/","intermediate_pki_path":"connect-intermediate"}"#;
+
+    #[test]
+    fn consuls_keys_are_read_and_no_secret_is_shown() {
+        let written: Value = serde_json::from_str(WRITTEN).unwrap();
+        let mut keys = Fields::of_value("Config", written.clone()).unwrap();
+        let settings = read_vault(&mut keys).unwrap();
+        assert_eq!(keys.finish(), Ok(()));
+        assert_eq!((settings.check(), settings.place().as_str()), (Ok(()), "http://localhost:8200 connect-root"));
+        let shown = Value::Object(shown(&settings)).to_string();
+        for text in [shown, without_secrets(&written)] {
+            assert!(text.contains("role_id") && !text.contains("hidden"), "{text}");
+        }
+    }
+
+    #[test]
+    fn one_way_to_log_in_is_enough() {
+        for (body, part) in [
+            (json!({ "Token": "a", "TokenFile": "b" }), "no more"),
+            (json!({ "TLSSkipVerify": true }), "CAFile"),
+            (json!({ "AuthMethod": { "Type": "jwt", "Params": { "role": [] } } }), "must be a text"),
+        ] {
+            let refused = read_vault(&mut Fields::of_value("Config", body).unwrap()).unwrap_err().to_string();
+            assert!(refused.contains(part), "{refused}");
+        }
+    }
+}

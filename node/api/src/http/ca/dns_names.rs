@@ -1,0 +1,150 @@
+//! The DNS names of services.
+
+use std::collections::BTreeSet;
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, Rejection, State, WatchKey, id::Revision, leaf::check_name_under_roots, service_names::ServiceNames,
+    spiffe::Name, x509::dns_name::DnsName,
+};
+use carrack_base::log;
+use serde::Serialize;
+
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization,
+        context::{Call, View},
+        json_fields::Fields,
+    },
+};
+
+/// How often a change is decided anew because somebody else was faster.
+const TRIES: usize = 8;
+
+/// A service with its DNS names.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    service: String,
+    #[serde(rename = "DNSNames")]
+    dns_names: Vec<String>,
+    /// The names that it had, while its leaves may have them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    released: Vec<Released>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Released {
+    #[serde(rename = "DNSName")]
+    dns_name: String,
+    until: String,
+}
+
+impl Entry {
+    fn of(record: &ServiceNames, state: &State) -> Self {
+        let released = record.released.iter().filter(|(_, until)| **until > state.now());
+        Self {
+            service: record.service.to_string(),
+            dns_names: record.names.iter().map(ToString::to_string).collect(),
+            released: released
+                .map(|(name, until)| Released { dns_name: name.to_string(), until: until.to_string() })
+                .collect(),
+            create_index: record.created.0,
+            modify_index: record.modified.0,
+        }
+    }
+
+    fn without_names(service: &Name) -> Self {
+        let (dns_names, released) = (Vec::new(), Vec::new());
+        Self { service: service.to_string(), dns_names, released, create_index: 0, modify_index: 0 }
+    }
+}
+
+/// `GET /v1/carrack/service-names`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let read = |view: &View| {
+        let records = view.state().named_services().all();
+        let records = records.filter(|record| call.parameters.covers_namespace(record.service.namespace()));
+        let mut entries: Vec<Entry> = records.map(|record| Entry::of(record, view.state())).collect();
+        entries.retain(|entry| !entry.dns_names.is_empty() || !entry.released.is_empty());
+        entries.sort_by(|one, other| one.service.cmp(&other.service));
+        Ok(entries)
+    };
+    call.read(WatchKey::ServiceNames, read).await
+}
+
+/// What is to change.
+struct Wanted {
+    service: Name,
+    add: BTreeSet<DnsName>,
+    remove: BTreeSet<DnsName>,
+    takes_over: bool,
+}
+
+impl Wanted {
+    fn read(body: &[u8], namespace: &Name) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the names", body)?;
+        let service = fields.some_text("Service")?;
+        let (add, remove) = (dns_names(fields.texts("Add")?)?, dns_names(fields.texts("Remove")?)?);
+        let takes_over = fields.flag("TakeOver")?.unwrap_or_default();
+        fields.finish()?;
+        let service =
+            service.ok_or_else(|| HttpError::BadRequest("Service is missing: the name of a service".into()))?;
+        let service = authorization::service("Service", &service, namespace)?;
+        if add.is_empty() && remove.is_empty() {
+            return Err(HttpError::BadRequest("Add and Remove are missing: a list of DNS names in one of them".into()));
+        }
+        if let Some(both) = add.intersection(&remove).next() {
+            return Err(HttpError::BadRequest(format!("the DNS name `{both}` is in Add and in Remove")));
+        }
+        Ok(Self { service, add, remove, takes_over })
+    }
+
+    /// The command that does it, on this state.
+    fn command(&self, state: &State) -> Command {
+        let found = state.named_services().of(&self.service).filter(|found| !found.names.is_empty());
+        let had = found.map(|found| found.names.clone()).unwrap_or_default();
+        Command::PutServiceNames {
+            expected: found.map_or_else(Revision::default, |found| found.modified),
+            service: self.service.clone(),
+            names: had.difference(&self.remove).chain(&self.add).cloned().collect(),
+            takes_over: self.takes_over,
+        }
+    }
+}
+
+/// Hosts have no letter case (RFC 4343).
+fn dns_names(texts: Vec<String>) -> Result<BTreeSet<DnsName>, HttpError> {
+    let name = |text: String| text.trim().to_ascii_lowercase().parse::<DnsName>();
+    texts.into_iter().map(name).collect::<Result<_, _>>().map_err(|error| HttpError::BadRequest(error.to_string()))
+}
+
+/// `PUT /v1/carrack/service-names`
+pub(crate) async fn change(call: Call) -> Result<Response, HttpError> {
+    let wanted = Wanted::read(&call.body, &call.listed_namespace())?;
+    let mut tries = 0;
+    loop {
+        let view = call.committed_view().await?;
+        view.state().only_in_primary("a service's DNS names")?;
+        let allowed = wanted.add.iter().try_for_each(|name| check_name_under_roots(view.state(), name));
+        allowed.map_err(HttpError::BadRequest)?;
+        tries += 1;
+        match call.propose(wanted.command(view.state())).await {
+            Err(HttpError::Rejected(Rejection::Conflict { .. })) if tries < TRIES => {}
+            Err(error) => return Err(error),
+            Ok(proposed) => {
+                let (service, accessor) = (&wanted.service, view.caller.accessor());
+                log::info!(%service, accessor = accessor.map(log::display), "a service's DNS names were changed");
+                let applied =
+                    call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+                let found = applied.state.named_services().of(service);
+                let entry = found.map(|record| Entry::of(record, &applied.state));
+                return Ok(call.json(&entry.unwrap_or_else(|| Entry::without_names(service)))?.into_response());
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! JWT-SVIDs, and the keys by which others verify them.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, WatchKey,
+    id::KeyId,
+    trust::{JwtKey, signs_jwts},
+};
+use carrack_base::{
+    jwt::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, jwk},
+    log,
+};
+use carrack_daemon::server::issuance::service::jwt_svid::SvidRequest;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::http::{
+    embedded_agent::of_issue,
+    error::HttpError,
+    intention::authorize::CAUGHT_UP_WITHIN,
+    request::{
+        authorization::service,
+        context::{Call, View, of_read},
+        json_fields::Fields,
+    },
+};
+
+/// Where OpenID's clients look first.
+pub(crate) const CONFIGURATION: &str = "/.well-known/openid-configuration";
+/// Where it sends them for the keys.
+pub(crate) const KEYS: &str = "/.well-known/jwks.json";
+
+#[derive(Serialize)]
+struct Signed {
+    #[serde(rename = "SVID")]
+    svid: String,
+    #[serde(rename = "SpiffeID")]
+    spiffe_id: String,
+    #[serde(rename = "ExpiresAt")]
+    expires_at: String,
+}
+
+/// `PUT /v1/carrack/jwt-svid`: what the token may be is decided as for a leaf.
+pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
+    let bad = |text: String| HttpError::BadRequest(text);
+    let mut fields = Fields::of_body("the request", &call.body)?;
+    let (named, audiences, ttl) = (fields.some_text("Service")?, fields.texts("Audience")?, fields.span("TTL")?);
+    fields.finish()?;
+    let named = named.ok_or_else(|| bad("Service is missing: the service that the JWT-SVID is for".into()))?;
+    let service = service("Service", &named, &call.namespace()?)?;
+    if audiences.is_empty() || audiences.iter().any(String::is_empty) {
+        return Err(bad("Audience is missing: a list with the names of those who will read the JWT-SVID".into()));
+    }
+    if audiences.len() > AUDIENCES_MAX || audiences.iter().any(|audience| audience.len() > AUDIENCE_BYTES_MAX) {
+        let most = format!("at most {AUDIENCES_MAX} audiences of {AUDIENCE_BYTES_MAX} bytes are allowed");
+        return Err(bad(format!("Audience is refused: {most}")));
+    }
+    // No commit stands between this server's state and the signature, as it does for a leaf.
+    let context = &call.edge.context;
+    context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await.map_err(of_read)?;
+    let accessor = call.local_view()?.token()?.accessor;
+    let request = SvidRequest { accessor, service, audiences, ttl };
+    let svid = context.desk.sign_svid(&context.svids, request).await.map_err(of_issue)?;
+    let (spiffe_id, expires_at) = (svid.subject.to_string(), svid.expires_at.to_string());
+    Ok(call.json(&Signed { svid: svid.text, spiffe_id, expires_at })?.with_secret().into_response())
+}
+
+/// A key as operators see it.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Key {
+    #[serde(rename = "ID")]
+    id: String,
+    datacenter: String,
+    #[serde(rename = "ServerID")]
+    server_id: u64,
+    algorithm: &'static str,
+    signs_until: String,
+    published_until: String,
+    /// The datacenters that do not publish it yet.
+    unconfirmed: Vec<String>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl Key {
+    fn of(key: &JwtKey) -> Self {
+        Self {
+            id: jwk::key_id(&key.public_key.id),
+            datacenter: key.datacenter.to_string(),
+            server_id: key.node.0,
+            algorithm: jwk::algorithm(key.public_key.kind),
+            signs_until: key.signs_until.to_string(),
+            published_until: key.not_after.to_string(),
+            unconfirmed: key.unconfirmed.iter().map(ToString::to_string).collect(),
+            create_index: key.created.0,
+            modify_index: key.modified.0,
+        }
+    }
+}
+
+/// `GET /v1/carrack/jwt-keys`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let read = |view: &View| Ok(view.state().jwt_keys().map(|key| Key::of(key)).collect::<Vec<_>>());
+    call.read(WatchKey::JwtKeys, read).await
+}
+
+/// `DELETE /v1/carrack/jwt-keys/<id>`: what the key has signed counts no more.
+pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
+    let key: KeyId = call.text().parse().map_err(|_| {
+        HttpError::BadRequest("the id of a key has 40 hexadecimal digits: `carrack jwt keys` shows them".into())
+    })?;
+    let view = call.committed_view().await?;
+    view.state().only_in_primary("a key of JWT-SVIDs")?;
+    if view.state().jwt_key(&key).is_none() {
+        return Err(HttpError::NotFound(format!("there is no key {} of JWT-SVIDs", jwk::key_id(&key))));
+    }
+    call.propose(Command::DeleteJwtKey { key }).await?;
+    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a key of JWT-SVIDs is revoked");
+    call.yes()
+}
+
+/// `GET /.well-known/openid-configuration` (OpenID Connect Discovery 1.0, section 4)
+pub(crate) async fn configuration(call: Call) -> Result<Response, HttpError> {
+    let issuer = call.edge.context.svids.issuer.as_ref().ok_or_else(|| {
+        HttpError::NotFound(
+            "this server has no `jwt.issuer`: set it to the https:// URL at which clients of OpenID reach this path"
+                .into(),
+        )
+    })?;
+    let view = call.local_view()?;
+    let mut algorithms: Vec<&str> = view.state().jwt_keys().map(|key| jwk::algorithm(key.public_key.kind)).collect();
+    algorithms.push(jwk::algorithm(call.edge.context.svids.keys.kind()));
+    algorithms.sort_unstable();
+    algorithms.dedup();
+    let answer = json!({
+        "issuer": issuer,
+        "jwks_uri": format!("{}{KEYS}", issuer.trim_end_matches('/')),
+        "authorization_endpoint": "",
+        "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"],
+        "id_token_signing_alg_values_supported": algorithms,
+    });
+    Ok(call.json(&answer)?.into_response())
+}
+
+/// `GET /.well-known/jwks.json`
+pub(crate) async fn keys(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let keys = view.state().jwt_keys().filter(|key| signs_jwts(key.public_key.kind));
+    let keys: Vec<Value> = keys.map(|key| jwk::of_open_id(&key.public_key)).collect();
+    Ok(call.json(&json!({ "keys": keys }))?.into_response())
+}

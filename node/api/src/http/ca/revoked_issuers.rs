@@ -1,0 +1,105 @@
+//! Issuers that sign nothing more, in any datacenter, and whose leaves are refused.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::KeyId,
+    revocation::RevokedIssuer,
+    root::{Root, RootPhase},
+};
+use carrack_base::log;
+use serde::Serialize;
+
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, json_fields::Fields},
+};
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct RevokedIssuerEntry {
+    #[serde(rename = "IssuerID")]
+    issuer: String,
+    #[serde(rename = "RootID")]
+    root: String,
+    until: String,
+    reason: String,
+    revoked_at: String,
+}
+
+/// `GET /v1/carrack/issuer-revocations`
+pub(crate) async fn revocations(call: Call) -> Result<Response, HttpError> {
+    call.read(WatchKey::RevokedIssuers, |view| {
+        let all = view.state().revoked_issuers().all();
+        Ok(all.map(|revoked| entry(revoked)).collect::<Vec<_>>())
+    })
+    .await
+}
+
+fn entry(revoked: &RevokedIssuer) -> RevokedIssuerEntry {
+    RevokedIssuerEntry {
+        issuer: revoked.issuer.to_string(),
+        root: revoked.root.to_string(),
+        until: revoked.until.to_string(),
+        reason: revoked.reason.clone(),
+        revoked_at: revoked.revoked_at.to_string(),
+    }
+}
+
+/// `PUT /v1/carrack/issuer-revocation`: in the primary for every datacenter. The issuer's server makes itself another one.
+pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the revocation", &call.body)?;
+    let issuer = fields.some_text("IssuerID")?;
+    let reason = fields.text("Reason")?.unwrap_or_default();
+    let is_forced = fields.flag("Force")?.unwrap_or_default();
+    fields.finish()?;
+    let issuer = issuer.ok_or_else(|| {
+        HttpError::BadRequest("IssuerID is missing: `carrack status` shows the ids of the issuers".into())
+    })?;
+    let issuer = key_id("IssuerID", &issuer)?;
+    let view = call.committed_view().await?;
+    log::warn!(%issuer, is_forced, accessor = view.caller.accessor().map(log::display), "an issuer is revoked");
+    call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
+    call.yes()
+}
+
+/// Explains the outage that a revoked issuer under `root` causes, and the steps that end it. `None` if there is no such issuer.
+pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
+    let id = root.made.id;
+    state.revoked_issuers().all().find(|revoked| revoked.root == id)?;
+    let revoke = format!("`carrack ca revoke --root {id} --force`");
+    let is_being_replaced = state.rotation().is_some_and(|rotation| rotation.former == id);
+    let is_compromised = state.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
+    let steps = match root.phase {
+        RootPhase::Active | RootPhase::Prepared if state.rotation().is_some_and(|rotation| rotation.is_paused) => {
+            format!("Continue the paused rotation with `carrack ca resume`. Once this root is retired, run {revoke}")
+        }
+        RootPhase::Active if is_being_replaced => {
+            format!("Wait for the running rotation (`carrack ca status --watch`), then run {revoke}")
+        }
+        RootPhase::Active | RootPhase::Prepared => {
+            format!("Rotate the root with `carrack ca rotate --watch`, then run {revoke}")
+        }
+        RootPhase::Retired if is_compromised => {
+            format!(
+                "The root is removed automatically once no certificate under it is in use. To remove it now, run {revoke}"
+            )
+        }
+        RootPhase::Retired => format!("The root is retired, so run {revoke}"),
+    };
+    let place = state.primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
+    Some(format!(
+        "an issuer under root {id} is revoked. While that root is in the trust bundle, Envoy in TCP mode and `authorize` without \
+         ClientCert refuse every client, because they do not provide the certificate chain. {steps}{place}"
+    ))
+}
+
+/// A key id as answers write it: 20 pairs of hexadecimal digits, with or without colons.
+pub(crate) fn key_id(field: &str, text: &str) -> Result<KeyId, HttpError> {
+    text.parse().map_err(|_| {
+        let text = format!(
+            "{field} is not an id as `carrack status` and `carrack ca status` show them: 20 pairs of hexadecimal digits"
+        );
+        HttpError::BadRequest(text)
+    })
+}

@@ -1,0 +1,255 @@
+//! A root whose certificate a company's own CA signs, wherever that is: the servers or an HSM make the key, and nobody has it in a file.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State,
+    external_ca::RequestedRoot,
+    id::Revision,
+    key::KeyKind,
+    levels::OUTSIDE_ROOTS,
+    root::Ca,
+    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    x509::{CertificateFacts, pem, supplied::SuppliedError},
+};
+use carrack_base::log;
+use carrack_integrations::provider::{
+    ProviderError, RootRequest, SuppliedRootError, builtin::BUILTIN, external::Settings,
+};
+use carrack_raft::error_chain::chain_of;
+use serde::Serialize;
+
+use super::{
+    configuration::{Chosen, check_supplied_root, read_settings},
+    rotation::{FLAG, active, is_bridged, is_requested, signs_bridge},
+};
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::{Call, View},
+        json_fields::Fields,
+    },
+};
+
+/// The place of a key that no provider outside has.
+const ON_SERVERS: &str = "the servers";
+
+/// A request that waits for its certificate.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Requested {
+    #[serde(rename = "KeyID")]
+    key: String,
+    key_type: &'static str,
+    provider: String,
+    #[serde(rename = "CSR")]
+    csr: String,
+    trust_domain: String,
+    /// The root must live for so long, or longer.
+    needed_until: String,
+    requested_at: String,
+}
+
+impl Requested {
+    fn of(requested: &RequestedRoot, state: &State) -> Self {
+        let config = &state.ca_config().config;
+        Self {
+            key: requested.key.to_string(),
+            key_type: requested.key_kind.as_str(),
+            provider: requested.provider.clone(),
+            csr: pem::encode(pem::CERTIFICATE_REQUEST, &requested.csr),
+            trust_domain: state.cluster().map(|cluster| cluster.trust_domain.to_string()).unwrap_or_default(),
+            needed_until: state.now().plus(config.intermediate_ttl.saturating_add(config.leaf_ttl)).to_string(),
+            requested_at: requested.requested_at.to_string(),
+        }
+    }
+}
+
+/// `GET /v1/carrack/ca/root-request`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let view = call.view().await?;
+    let requested = found(view.state())?;
+    Ok(call.json(&Requested::of(requested, view.state()))?.with_freshness(view.freshness).into_response())
+}
+
+fn found(state: &State) -> Result<&RequestedRoot, HttpError> {
+    let requested = state.requested_root().map(|requested| &**requested);
+    requested.ok_or_else(|| {
+        HttpError::NotFound("no root waits for its certificate: `carrack ca csr` makes a key and its request".into())
+    })
+}
+
+/// `PUT /v1/carrack/ca/root-request`: makes a key and its request, or answers the one that waits.
+pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the request for a root", &call.body)?;
+    let key_kind = fields.some_text("KeyType")?.map(|text| text.parse::<KeyKind>()).transpose();
+    let key_kind = key_kind.map_err(|error| HttpError::BadRequest(format!("KeyType: {error}")))?;
+    let asked = fields.some_text("Provider")?.map(|provider| provider.to_lowercase());
+    let provider = asked.clone().unwrap_or_else(|| BUILTIN.into());
+    let config = fields.take("Config").unwrap_or_default();
+    fields.finish()?;
+    let mut config = Fields::of_value("Config", config)?;
+    if asked.is_none() && ["Module", "TokenLabel", "KeyLabel"].iter().any(|key| config.has(key)) {
+        let text = "the settings are an HSM's, and nothing says that the key is to be in one: add Provider=pkcs11";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    let settings = read_settings(&provider, &mut config)?;
+    config.finish()?;
+    let view = call.committed_view().await?;
+    let state = view.state();
+    state.only_in_primary("the mesh CA's roots")?;
+    state.require(OUTSIDE_ROOTS)?;
+    if let Some(waiting) = state.requested_root().filter(|waiting| !is_in_bundle(state, waiting)) {
+        let other_key = key_kind.filter(|kind| *kind != waiting.key_kind).map(|kind| kind.to_string());
+        let waits_in = place(state, waiting);
+        let asked = asked.map(|_| settings.as_ref().map_or_else(|| ON_SERVERS.to_owned(), Settings::place));
+        let kind = state.outside_provider(&waiting.provider).map(|provider| provider.kind.as_str());
+        // Without its settings the one is meant that has the key.
+        let is_meant = settings.as_ref().is_some_and(|it| Some(it.kind()) == kind && it.check().is_err());
+        let other_place = asked.filter(|asked| *asked != waits_in && !is_meant);
+        if let Some(other) = other_key.or(other_place) {
+            return Err(HttpError::Conflict(format!(
+                "a request for a root waits already, with a key of the type {} in {waits_in}, and you ask for {other}: bring its certificate with \
+                 `carrack ca import`, or discard it with `carrack ca csr --discard`",
+                waiting.key_kind
+            )));
+        }
+        return Ok(call.json(&Requested::of(waiting, state))?.into_response());
+    }
+    let mut wanted = next_root(&call, &view, "requested")?;
+    wanted.key_kind = key_kind.unwrap_or(wanted.key_kind);
+    let providers = &call.edge.context.providers;
+    let unavailable = |error: ProviderError| HttpError::Unavailable(chain_of(&error));
+    let provider = match settings {
+        None => providers.named(state, BUILTIN).map_err(unavailable)?,
+        Some(settings) => {
+            let (record, settings) = Chosen::recorded(&call, state, &wanted, &settings)?;
+            let provider = providers.with_settings(&record.id, &settings);
+            if let Some((expected, provider)) = record.new {
+                call.propose(Command::PutOutsideProvider { expected, provider }).await?;
+            }
+            provider
+        }
+    };
+    let requested = provider.request_root(wanted).await;
+    let requested = requested.map_err(|error| HttpError::BadRequest(chain_of(&error)))?;
+    if let Some(former) = state.requested_root() {
+        call.propose(Command::DeleteRequestedRoot { key: former.key }).await?;
+    }
+    log::warn!(key = %requested.key, accessor = view.caller.accessor().map(log::display), "an operator requests a certificate for a root");
+    let command = Command::PutRequestedRoot { expected: Revision::default(), requested: Box::new(requested.clone()) };
+    call.propose(command).await?;
+    Ok(call.json(&Requested::of(&requested, state))?.into_response())
+}
+
+/// Where the key of a request lies, for people.
+fn place(state: &State, requested: &RequestedRoot) -> String {
+    state.outside_provider(&requested.provider).map_or_else(|| ON_SERVERS.to_owned(), |provider| provider.place.clone())
+}
+
+/// Whether its root was published: then the request has done its work.
+fn is_in_bundle(state: &State, requested: &RequestedRoot) -> bool {
+    let facts = |certificate: &carrack_authority::key::Der| CertificateFacts::read(certificate.as_bytes());
+    let bundle = state.roots(Ca::Mesh).bundle();
+    bundle.iter().any(|root| facts(&root.made.certificate).is_ok_and(|facts| facts.public_key.id == requested.key))
+}
+
+/// `DELETE /v1/carrack/ca/root-request`: discards the key.
+pub(crate) async fn discard(call: Call) -> Result<Response, HttpError> {
+    let view = call.committed_view().await?;
+    let key = found(view.state())?.key;
+    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "an operator discards the key of a requested root");
+    call.propose(Command::DeleteRequestedRoot { key }).await?;
+    call.yes()
+}
+
+#[derive(Debug, Serialize)]
+struct Begun {
+    #[serde(rename = "ID")]
+    id: u64,
+}
+
+/// The outcome that an import would have.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ImportPlan {
+    /// Whether the active root would cross-sign the new one.
+    bridged: bool,
+}
+
+/// `PUT /v1/carrack/ca/root-certificate`: begins the rotation to the root whose certificate has come.
+pub(crate) async fn import(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the root's certificate", &call.body)?;
+    let certificates = fields.some_text("Certificates")?;
+    let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
+    // A field, not a query parameter: an older server rejects an unknown field, but would ignore a parameter and import.
+    let is_plan = fields.flag("Plan")?.unwrap_or_default();
+    fields.finish()?;
+    let certificates = certificates.ok_or_else(|| {
+        HttpError::BadRequest(
+            "Certificates is missing: supply the root's certificate and its chain, as PEM or base64".into(),
+        )
+    })?;
+    let view = call.committed_view().await?;
+    let state = view.state();
+    state.check_may_rotate()?;
+    let requested = found(state)?;
+    let (active, providers) = (active(state)?, &call.edge.context.providers);
+    let times = (call.now(), state.ca_config().config.leaf_ttl);
+    let may_bridge = is_bridged(state, active, providers, times, without_bridge, FLAG)? && !without_bridge;
+    let provider = providers.named(state, &requested.provider);
+    let provider = provider.map_err(|error| HttpError::Unavailable(chain_of(&error)))?;
+    let wanted = next_root(&call, &view, "requested")?;
+    let made = provider.certify_root(requested, &certificates, wanted, without_bridge).await;
+    let made = made.map_err(|error| HttpError::BadRequest(format!("{}; the request still waits", in_words(&error))))?;
+    check_supplied_root(state, &made)?;
+    let wanted = WantedRoot::Supplied(Box::new(made));
+    let is_bridged = may_bridge && is_requested(state, active, &wanted, providers, without_bridge, FLAG)?;
+    if is_plan {
+        let bridged = is_bridged && signs_bridge(&call, state, false, FLAG).await?;
+        return Ok(call.json(&ImportPlan { bridged })?.into_response());
+    }
+    let request = RotationRequest {
+        cause: RotationCause::Operator,
+        expected_active: active.made.id,
+        wanted,
+        is_bridged,
+        pauses_before_activation: false,
+        ack_timeout: ACK_TIMEOUT,
+    };
+    log::warn!(
+        accessor = view.caller.accessor().map(log::display),
+        "an operator brings the certificate of a requested root"
+    );
+    let proposed = call.propose(Command::StartRotation(Box::new(request))).await?;
+    // The root has the key now. If this fails, the next request takes its place.
+    if let Err(error) = call.propose(Command::DeleteRequestedRoot { key: requested.key }).await {
+        log::warn!(%error, "the request of a root that has its certificate is still recorded");
+    }
+    Ok(call.json(&Begun { id: proposed.index })?.with_index(proposed.index).into_response())
+}
+
+/// Certificates are checked as those of the configuration's `RootCert` are; here they come from files, and the key from the request.
+fn in_words(error: &ProviderError) -> String {
+    if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::OtherKey { place, .. })) = error {
+        let text = "is not for the key of the request: include the certificate that was issued for that key";
+        return format!("the certificate of `{}` {text}", place.subject);
+    }
+    let text = chain_of(error).replace("RootCert", "the files");
+    text.replace("ForceWithoutCrossSigning", FLAG)
+}
+
+fn next_root(call: &Call, view: &View, what: &str) -> Result<RootRequest, HttpError> {
+    let cluster = view.state().cluster();
+    let cluster = cluster.ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    Ok(RootRequest::new(view.state(), cluster, call.now(), format!("{what}-{}", view.state().index())))
+}
+
+/// What opens an HSM stays in the datacenter to which it was sent.
+pub(crate) fn passed_on(body: &[u8]) -> Result<axum::body::Bytes, HttpError> {
+    let fields = Fields::of_body("the request for a root", body)?.has("Config");
+    if fields {
+        let text = "the settings of a CA provider are not passed on to another datacenter: send them to a server of the primary";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    Ok(axum::body::Bytes::copy_from_slice(body))
+}

@@ -1,0 +1,455 @@
+//! Rotations of the mesh CA's root: begun, steered and taken back here, in the primary for every datacenter; the leader does the rest.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, Rejection, State,
+    id::{KeyId, Revision},
+    key::KeyKind,
+    levels::{PARTNER_WAIT, ROTATIONS},
+    plan::partner_wait::partner_wait,
+    root::{Ca, Root},
+    rotation::{ACK_TIMEOUT, Rotation, RotationCause, RotationControl, RotationRequest, WantedRoot},
+    time::Timestamp,
+    x509::{
+        CertificateFacts,
+        supplied::{can_bridge, is_below_another},
+    },
+};
+use carrack_base::log;
+use carrack_integrations::provider::{ProviderError, Providers, RootRequest, signing::sha1_key_id};
+use carrack_raft::error_chain::chain_of;
+use serde::Serialize;
+
+use super::revoked_issuers::key_id;
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, json_fields::Fields, parameters::Parameters},
+    span,
+};
+
+/// Says that the next root may be without a bridge.
+pub(crate) const FLAG: &str = "ForceWithoutCrossSigning (`--without-cross-signing`)";
+
+#[derive(Debug, Serialize)]
+struct Begun {
+    #[serde(rename = "ID")]
+    id: u64,
+    /// How long the new root is published before it is activated.
+    #[serde(rename = "PartnerWait", skip_serializing_if = "Option::is_none")]
+    partner_wait: Option<String>,
+}
+
+/// `PUT /v1/carrack/ca/rotation`: begins one and answers its id; `GET /v1/carrack/ca` says how far it is.
+pub(crate) async fn start(call: Call) -> Result<Response, HttpError> {
+    let wanted = Wanted::read(&call.body)?;
+    let view = call.committed_view().await?;
+    let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
+    let allows_self_signed = wanted.allows_self_signed;
+    let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
+    if involves_external_provider(view.state(), &request) {
+        refuse_second(view.state())?;
+        view.state().check_may_rotate()?;
+        check_providers(&call, view.state(), &request, allows_self_signed).await?;
+    }
+    log::warn!(accessor = view.caller.accessor().map(log::display), "an operator begins a rotation of the root");
+    let proposed = call.propose(Command::StartRotation(Box::new(request))).await;
+    let proposed = proposed.map_err(|error| match error {
+        // It says which one, and how it ends.
+        HttpError::Rejected(Rejection::AlreadyExists { .. }) => refuse_second(view.state()).err().unwrap_or(error),
+        error => error,
+    })?;
+    if skips_wait && view.state().supports(PARTNER_WAIT) {
+        skip_partner_wait(&call, Revision(proposed.index)).await?;
+    }
+    Ok(call.json(&Begun { id: proposed.index, partner_wait })?.with_index(proposed.index).into_response())
+}
+
+/// Skips the wait of a rotation that has just started. The stored request has no field for this.
+async fn skip_partner_wait(call: &Call, rotation: Revision) -> Result<(), HttpError> {
+    match call.propose(Command::ControlRotation { rotation, control: RotationControl::SkipPartnerWait }).await {
+        // A rotation that does not wait may have finished already.
+        Ok(_) | Err(HttpError::Rejected(Rejection::NotFound { .. })) => Ok(()),
+        Err(error) => Err(HttpError::Conflict(format!(
+            "rotation {rotation} has started, but its partner wait may not have been skipped: {error}; run `carrack ca resume \
+             --skip-partner-wait`"
+        ))),
+    }
+}
+
+fn require_skippable_wait(state: &State) -> Result<(), HttpError> {
+    state.require(PARTNER_WAIT).map_err(|rejection| {
+        HttpError::BadRequest(format!(
+            "the partner wait cannot be skipped: {rejection}. At this level, `carrack ca rotate --force-activate` ends the wait of a \
+             running rotation, and also stops waiting for agents and datacenters"
+        ))
+    })
+}
+
+fn refuse_second(state: &State) -> Result<(), HttpError> {
+    let Some(rotation) = state.rotation() else { return Ok(()) };
+    let (id, began_at) = (rotation.id, rotation.began_at);
+    Err(HttpError::Conflict(format!(
+        "rotation {id} is still under way, since {began_at}: `carrack ca status` shows it, `carrack ca rollback {id}` ends it"
+    )))
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Possible {
+    #[serde(rename = "FormerRootID")]
+    former_root: String,
+    /// Whether a bridge leads from it to the new one.
+    bridged: bool,
+    /// How long the new root would be published before it is activated.
+    partner_wait: Option<String>,
+    /// An external provider's description of the next root.
+    next_root: Option<String>,
+    former_root_company_signed: bool,
+}
+
+/// `GET /v1/carrack/ca/rotation`: what stands in the way of one, as the refusal that it would have; else where it would lead from. What
+/// would hold it up later is in the way too.
+pub(crate) async fn plan(call: Call) -> Result<Response, HttpError> {
+    let wanted = Wanted::of_parameters(&call.parameters)?;
+    let view = call.view().await?;
+    refuse_second(view.state())?;
+    view.state().check_may_rotate()?;
+    let partner_wait = wanted.partner_wait(&call, view.state())?;
+    let allows_self_signed = wanted.allows_self_signed;
+    let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
+    let next_root = check_providers(&call, view.state(), &request, allows_self_signed).await?;
+    let possible = Possible {
+        former_root: request.expected_active.to_string(),
+        bridged: request.is_bridged,
+        partner_wait,
+        next_root: next_root.filter(|_| involves_external_provider(view.state(), &request)),
+        former_root_company_signed: is_below_another(&active(view.state())?.made),
+    };
+    Ok(call.json(&possible)?.with_freshness(view.freshness).into_response())
+}
+
+/// Whether the active root or the next one is held outside of the servers.
+pub(crate) fn involves_external_provider(state: &State, request: &RotationRequest) -> bool {
+    let is_external = |provider: &str| state.outside_provider(provider).is_some();
+    state.roots(Ca::Mesh).active().is_some_and(|active| is_external(&active.made.provider))
+        || matches!(&request.wanted, WantedRoot::Made { provider, .. } if is_external(provider))
+}
+
+/// Fails if a provider would stall the rotation. Returns a description of the next root.
+async fn check_providers(
+    call: &Call,
+    state: &State,
+    request: &RotationRequest,
+    allows_self_signed: bool,
+) -> Result<Option<String>, HttpError> {
+    let WantedRoot::Made { provider, key_kind } = &request.wanted else { return Ok(None) };
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    let name = format!("next-{}", state.index());
+    let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, call.now(), name) };
+    next.history.allows_self_signed = allows_self_signed;
+    let refused = |error: ProviderError| HttpError::BadRequest(chain_of(&error));
+    let provider = call.edge.context.providers.named(state, provider).map_err(refused)?;
+    let description = provider.try_next(&next).await.map_err(refused)?;
+    if request.is_bridged {
+        signs_bridge(call, state, false, FLAG).await?;
+    }
+    Ok(Some(description))
+}
+
+/// What a client asks for.
+struct Wanted {
+    provider: Option<String>,
+    key_kind: Option<KeyKind>,
+    is_bridged: bool,
+    pauses_before_activation: bool,
+    ack_timeout: Duration,
+    skips_partner_wait: bool,
+    allows_self_signed: bool,
+}
+
+impl Wanted {
+    fn read(body: &[u8]) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the rotation", body)?;
+        let provider = fields.some_text("Provider")?;
+        let key_kind = fields.some_text("KeyType")?;
+        let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
+        let pause_before = fields.some_text("PauseBefore")?;
+        let ack_timeout = fields.span("AckTimeout")?.unwrap_or(ACK_TIMEOUT);
+        let skips_partner_wait = fields.flag("SkipPartnerWait")?.unwrap_or_default();
+        let allows_self_signed = fields.flag("AllowSelfSigned")?.unwrap_or_default();
+        fields.finish()?;
+        let pauses_before_activation = match pause_before.as_deref() {
+            None => false,
+            Some("activate") => true,
+            Some(_) => {
+                return Err(HttpError::BadRequest(
+                    "PauseBefore is no step that a rotation can stop before: it is `activate`".into(),
+                ));
+            }
+        };
+        let key_kind = key_kind.map(|text| text.parse::<KeyKind>()).transpose();
+        let key_kind = key_kind.map_err(|error| HttpError::BadRequest(format!("KeyType: {error}")))?;
+        Ok(Self {
+            provider,
+            key_kind,
+            is_bridged: !without_bridge,
+            pauses_before_activation,
+            ack_timeout,
+            skips_partner_wait,
+            allows_self_signed,
+        })
+    }
+
+    fn of_parameters(parameters: &Parameters) -> Result<Self, HttpError> {
+        let key_kind = parameters.text("key-type").map(str::parse::<KeyKind>).transpose();
+        Ok(Self {
+            provider: None,
+            key_kind: key_kind.map_err(|error| HttpError::BadRequest(format!("key-type: {error}")))?,
+            is_bridged: !parameters.flag("without-cross-signing")?,
+            pauses_before_activation: false,
+            ack_timeout: ACK_TIMEOUT,
+            skips_partner_wait: parameters.flag("skip-partner-wait")?,
+            allows_self_signed: parameters.flag("allow-self-signed")?,
+        })
+    }
+
+    /// The formatted partner wait of this rotation. Fails if the wait is to be skipped and the feature level does not allow that.
+    fn partner_wait(&self, call: &Call, state: &State) -> Result<Option<String>, HttpError> {
+        match partner_wait(state, RotationCause::Operator, call.now(), call.edge.context.polled_refresh_hint) {
+            Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
+            wait => Ok(wait.map(span::format)),
+        }
+    }
+
+    fn request(self, state: &State, providers: &Providers, now: Timestamp) -> Result<RotationRequest, HttpError> {
+        let active = active(state)?;
+        let leaf_ttl = state.ca_config().config.leaf_ttl;
+        let is_bridged =
+            is_bridged(state, active, providers, (now, leaf_ttl), !self.is_bridged, FLAG)? && self.is_bridged;
+        let key_kind = self.key_kind.unwrap_or(state.ca_config().config.key_kind);
+        let provider = self.provider.unwrap_or_else(|| active.made.provider.clone());
+        providers.named(state, &provider).map_err(|error| HttpError::BadRequest(format!("Provider: {error}")))?;
+        let wanted = WantedRoot::Made { provider, key_kind };
+        let is_bridged = is_bridged && is_requested(state, active, &wanted, providers, false, FLAG)?;
+        Ok(RotationRequest {
+            cause: RotationCause::Operator,
+            expected_active: active.made.id,
+            wanted,
+            is_bridged,
+            pauses_before_activation: self.pauses_before_activation,
+            ack_timeout: self.ack_timeout,
+        })
+    }
+}
+
+/// The root to rotate away from.
+pub(crate) fn active(state: &State) -> Result<&Root, HttpError> {
+    let active = state.roots(Ca::Mesh).active().map(|root| &**root);
+    active.ok_or_else(|| {
+        HttpError::Unavailable("there is no active root yet to rotate away from: see `carrack status`".into())
+    })
+}
+
+/// Whether the active root signs a bridge to the next one; an error where it cannot, and nobody has said that it may be without one. Nothing
+/// leads from a root that has ended.
+pub fn is_bridged(
+    state: &State,
+    active: &Root,
+    providers: &Providers,
+    (now, leaf_ttl): (Timestamp, Duration),
+    may_be_without: bool,
+    flag: &str,
+) -> Result<bool, HttpError> {
+    let has_ended = active.made.not_after <= now;
+    let signs = providers.of(state, active).is_ok_and(|provider| provider.can_cross_sign());
+    if !signs && !has_ended && !may_be_without {
+        return Err(HttpError::BadRequest(format!(
+            "the CA provider `{}` of the active root {} is not here, or cannot cross-sign the next one: verifiers without an agent that \
+             know only this root would fail when the next one becomes active; {flag} rotates nevertheless",
+            active.made.provider, active.made.id
+        )));
+    }
+    // A bridge ends with the root that signs it, and no leaf is served with one that ends before it.
+    let is_late = active.made.not_after < now.plus(leaf_ttl);
+    if is_late && !has_ended && !may_be_without {
+        return Err(HttpError::BadRequest(format!(
+            "the active root {} ends at {}, before leaves would that are issued from now on (LeafCertTTL is {}): no bridge could be served \
+             with them, and verifiers without an agent that know only this root would fail when the next one becomes active; lower \
+             LeafCertTTL first, or {flag} rotates nevertheless",
+            active.made.id,
+            active.made.not_after,
+            span::format(leaf_ttl)
+        )));
+    }
+    let can_bridge = |root| signs && !is_late && can_bridge(root);
+    if has_ended || can_bridge(&active.made) || may_be_without {
+        return Ok(!has_ended && can_bridge(&active.made));
+    }
+    Err(HttpError::BadRequest(format!(
+        "the active root {} cannot cross-sign the next one, its certificate's path length does not allow it: verifiers without an agent \
+         that know only this one would fail when the next one becomes active; {flag} rotates nevertheless",
+        active.made.id
+    )))
+}
+
+/// Whether the active root's provider would sign the bridge to this root: some sign only what the root requests itself, and give it a key
+/// identifier of their own.
+pub(crate) fn is_requested(
+    state: &State,
+    active: &Root,
+    next: &WantedRoot,
+    providers: &Providers,
+    may_be_without: bool,
+    flag: &str,
+) -> Result<bool, HttpError> {
+    if !providers.of(state, active).is_ok_and(|provider| provider.bridges_by_request()) {
+        return Ok(true);
+    }
+    let is_requested = match next {
+        WantedRoot::Made { provider, .. } => providers.named(state, provider).is_ok_and(|next| next.requests_bridges()),
+        WantedRoot::Supplied(made) => {
+            let facts = CertificateFacts::read(made.certificate.as_bytes());
+            facts.is_ok_and(|facts| facts.key_id == Some(sha1_key_id(&facts.public_key)))
+        }
+    };
+    if is_requested || may_be_without {
+        return Ok(is_requested);
+    }
+    Err(HttpError::BadRequest(format!(
+        "the CA provider `{}` of the active root cross-signs only what the next root requests itself, and this one cannot: verifiers without an \
+         agent that know only the active root would fail; rotate to the provider `consul` first, or {flag} rotates nevertheless",
+        active.made.provider
+    )))
+}
+
+/// Whether whoever keeps the active root's key can sign the bridge now; an error where it cannot, and nobody has said that it may be without
+/// one: the rotation would stand still there.
+pub(crate) async fn signs_bridge(
+    call: &Call,
+    state: &State,
+    may_be_without: bool,
+    flag: &str,
+) -> Result<bool, HttpError> {
+    let active = active(state)?;
+    let tried = match call.edge.context.providers.of(state, active) {
+        Ok(provider) => provider.try_bridge(active).await,
+        Err(error) => Err(error),
+    };
+    match tried {
+        Ok(()) => Ok(true),
+        Err(_) if may_be_without => Ok(false),
+        Err(error) => Err(HttpError::BadRequest(format!(
+            "nothing was changed: the active root {} cannot cross-sign the next one now, and the rotation would wait for that ({flag} rotates \
+             without it, and verifiers without an agent fail): {}",
+            active.made.id,
+            chain_of(&error)
+        ))),
+    }
+}
+
+/// `PUT /v1/carrack/ca/rotation/{id}`: pauses, resumes or forces one, or skips its partner wait.
+pub(crate) async fn control(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("what is done to the rotation", &call.body)?;
+    let action = fields.some_text("Action")?;
+    fields.finish()?;
+    let control = match action.as_deref() {
+        Some("pause") => RotationControl::Pause,
+        Some("resume") => RotationControl::Resume,
+        Some("force") => RotationControl::Force,
+        Some("skip-partner-wait") => RotationControl::SkipPartnerWait,
+        _ => {
+            let text = "Action is missing or unknown: pause, resume or force, or skip-partner-wait";
+            return Err(HttpError::BadRequest(text.into()));
+        }
+    };
+    let rotation = id(call.text())?;
+    let view = call.committed_view().await?;
+    if control == RotationControl::SkipPartnerWait {
+        require_skippable_wait(view.state())?;
+    }
+    log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.caller.accessor().map(log::display), "an operator steers a rotation of the root");
+    call.propose(Command::ControlRotation { rotation, control }).await?;
+    call.yes()
+}
+
+/// `PUT /v1/carrack/ca/rollback`: takes back the rotation under way, or the last one, and no other. A roll back that has activated nothing
+/// yet is given up with `GiveUp` alone: without it, the same wish said twice would undo itself.
+pub(crate) async fn roll_back(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the roll back", &call.body)?;
+    let rotation = fields.index("ID")?;
+    let gives_up = fields.flag("GiveUp")?.unwrap_or_default();
+    fields.finish()?;
+    let rotation = Revision(rotation.ok_or_else(|| {
+        let text = "ID is missing: the id of the rotation to take back, as `carrack ca status` shows it";
+        HttpError::BadRequest(text.into())
+    })?);
+    let view = call.committed_view().await?;
+    let is_roll_back =
+        |it: &&Arc<Rotation>| it.id == rotation && it.cause == RotationCause::RollBack && it.activated_at.is_none();
+    if view.state().rotation().filter(is_roll_back).is_some() {
+        if !gives_up {
+            return call.yes();
+        }
+        view.state().require(ROTATIONS)?;
+    }
+    log::warn!(%rotation, accessor = view.caller.accessor().map(log::display), "an operator takes a rotation of the root back");
+    call.propose(Command::RollBack { rotation }).await?;
+    call.yes()
+}
+
+/// `PUT /v1/carrack/ca/taint`: marks a retired root as not to be relied on: its leaves are renewed now.
+pub(crate) async fn taint(call: Call) -> Result<Response, HttpError> {
+    let (root, reason, _) = read_root("the taint", &call.body)?;
+    let view = call.committed_view().await?;
+    log::warn!(%root, accessor = view.caller.accessor().map(log::display), "an operator taints a root");
+    call.propose(Command::TaintRoot { root, reason }).await?;
+    call.yes()
+}
+
+/// `PUT /v1/carrack/ca/root-revocation`: a retired root leaves the bundle of every datacenter.
+pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
+    let (root, reason, is_forced) = read_root("the revocation", &call.body)?;
+    let view = call.committed_view().await?;
+    log::warn!(%root, is_forced, accessor = view.caller.accessor().map(log::display), "an operator revokes a root");
+    call.propose(Command::RevokeRoot { root, reason, is_forced }).await?;
+    call.yes()
+}
+
+fn read_root(what: &'static str, body: &[u8]) -> Result<(KeyId, String, bool), HttpError> {
+    let mut fields = Fields::of_body(what, body)?;
+    let root = fields.some_text("RootID")?;
+    let reason = fields.text("Reason")?.unwrap_or_default();
+    let is_forced = fields.flag("Force")?.unwrap_or_default();
+    fields.finish()?;
+    let root = root.ok_or_else(|| {
+        HttpError::BadRequest("RootID is missing: `carrack ca status` shows the ids of the roots".into())
+    })?;
+    Ok((key_id("RootID", &root)?, reason, is_forced))
+}
+
+/// `PUT /v1/carrack/ca/schedule`: how often the root is rotated by itself; without a period an operator begins each rotation.
+pub(crate) async fn schedule(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the schedule", &call.body)?;
+    let period = fields.span("RotationPeriod")?;
+    fields.finish()?;
+    let period = period.filter(|period| !period.is_zero());
+    let view = call.committed_view().await?;
+    let shown = period.map_or_else(|| "none".into(), span::format);
+    log::warn!(
+        period = shown,
+        accessor = view.caller.accessor().map(log::display),
+        "an operator sets how often the root is rotated"
+    );
+    call.propose(Command::SetRotationPeriod { period }).await?;
+    call.yes()
+}
+
+fn id(text: &str) -> Result<Revision, HttpError> {
+    let number = text.parse::<u64>().ok().filter(|number| *number > 0);
+    number.map(Revision).ok_or_else(|| {
+        let text = "the rotation's id in the path is no whole number above zero: `carrack ca status` shows it";
+        HttpError::BadRequest(text.into())
+    })
+}

@@ -1,0 +1,93 @@
+//! `PUT /v1/carrack/ca/server-ca-rotation`: another root for the server CA of this datacenter.
+
+use axum::response::Response;
+use carrack_authority::{
+    Rejection, State,
+    id::NodeId,
+    levels::SERVER_CA,
+    plan::{
+        compromise::had_server_root,
+        server_ca::{expired_at, is_just_replaced},
+    },
+    root::Ca,
+};
+use carrack_base::log;
+use carrack_daemon::leader::server_ca::operator_replacement;
+use carrack_raft::error_chain::chain_of;
+use serde::Serialize;
+
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, json_fields::Fields},
+};
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Replaced {
+    #[serde(rename = "RootID")]
+    root: String,
+    /// False: it was replaced just now, or after the removal of the server that was named.
+    is_new: bool,
+    /// Present if the previous root had expired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
+}
+
+const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not cross-sign the new one. The servers of this datacenter renew \
+    their certificates automatically. HTTPS clients need the new server-ca.pem. Each agent must join again, with a new token and an empty data \
+    directory. Other datacenters do not trust the new root: run `carrack federation remove` in the primary for each affected secondary, and \
+    join it again with a new token and empty data directories";
+
+/// With `RemovedNodeID` only if that server may have opened the key of the present root: the same may be said again.
+pub(crate) async fn rotate(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the rotation of the server CA", &call.body)?;
+    let removed = fields.index("RemovedNodeID")?.map(NodeId);
+    fields.finish()?;
+    let view = call.committed_view().await?;
+    let state = view.state();
+    state.require(SERVER_CA)?;
+    let is_new = removed.map_or_else(|| Ok(!is_just_replaced(state, call.now())), |node| had_key(state, node))?;
+    let mut root = active(state)?;
+    let warning = expired_at(state, call.now()).filter(|_| is_new).map(|_| NOT_CROSS_SIGNED);
+    if is_new {
+        let command = operator_replacement(&call.edge.context.builtin, state, call.now());
+        let proposed = call.propose(command.map_err(|error| HttpError::Internal(chain_of(&*error)))?).await;
+        // The leader replaces it too after `ca revoke --server`, and may have been quicker.
+        if let (Err(HttpError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {
+            let view = call.committed_view().await?;
+            if !had_key(view.state(), node)? {
+                return Ok(call
+                    .json(&Replaced { root: active(view.state())?, is_new: false, warning: None })?
+                    .into_response());
+            }
+        }
+        let proposed = proposed?;
+        log::warn!(
+            accessor = view.caller.accessor().map(log::display),
+            removed = removed.map(log::display),
+            warning,
+            "an operator has replaced the root of the server CA"
+        );
+        let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+        root = active(&after.state)?;
+    }
+    Ok(call.json(&Replaced { root, is_new, warning })?.into_response())
+}
+
+fn active(state: &State) -> Result<String, HttpError> {
+    let active = state.roots(Ca::Server).active().map(|root| root.made.id.to_string());
+    active.ok_or_else(|| HttpError::Unavailable("this datacenter has not begun".into()))
+}
+
+/// Whether a server that was removed may have opened the key of the present root.
+fn had_key(state: &State, node: NodeId) -> Result<bool, HttpError> {
+    if let Some(member) = state.member(node) {
+        let name = &member.name;
+        return Err(HttpError::Conflict(format!(
+            "{name} is still a server of this datacenter, and could open the key of the next root too: `carrack members remove {name}` first"
+        )));
+    }
+    let removed =
+        state.removed_member(node).ok_or_else(|| HttpError::NotFound(format!("there was no server {node} here")))?;
+    Ok(had_server_root(state, removed.node))
+}

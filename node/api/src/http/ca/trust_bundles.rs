@@ -1,0 +1,220 @@
+//! The bundle of this trust domain, for others, and those of other trust domains.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::Revision,
+    root::Ca,
+    spiffe::{SpiffeUri, TrustDomain},
+    time::Timestamp,
+    trust::{BundleEndpoint, BundleProfile, FederatedBundle},
+};
+use carrack_base::{jwt::document, log};
+use carrack_integrations::auth::endpoint::check_bundle_url;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::{Call, View},
+        json_fields::Fields,
+    },
+};
+
+/// Where other trust domains ask for it.
+pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
+
+/// `GET /v1/carrack/bundle`: in SPIFFE's form, for anybody.
+pub(crate) async fn own(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    Ok(call.json(&own_document(view.state(), call.edge.context.refresh_hint))?.into_response())
+}
+
+fn own_document(state: &State, refresh_hint: Duration) -> Value {
+    let roots = state.roots(Ca::Mesh).bundle();
+    let roots = roots.iter().map(|root| &root.made.certificate);
+    document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.bundle_sequence(), refresh_hint)
+}
+
+/// Another trust domain.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    trust_domain: String,
+    /// In SPIFFE's form; absent: it has not come yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bundle: Option<Value>,
+    roots: usize,
+    #[serde(rename = "JWTKeys")]
+    jwt_keys: usize,
+    #[serde(rename = "URL", skip_serializing_if = "Option::is_none")]
+    url: Option<String>,
+    #[serde(rename = "SpiffeID", skip_serializing_if = "Option::is_none")]
+    spiffe_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    came_at: Option<String>,
+    /// In the primary datacenter: why this server's last fetch failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trouble: Option<String>,
+    /// In the response to a write: the entries of the supplied bundle that were not stored, with the reasons.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ignored: Vec<String>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl Entry {
+    fn of(bundle: &FederatedBundle, trouble: Option<String>) -> Self {
+        let read = document::read(&bundle.document).unwrap_or_default();
+        let endpoint = bundle.endpoint.as_ref();
+        let spiffe_id = endpoint.and_then(|endpoint| match &endpoint.profile {
+            BundleProfile::Spiffe(id) => Some(id.clone()),
+            BundleProfile::Web => None,
+        });
+        Self {
+            trust_domain: bundle.trust_domain.to_string(),
+            bundle: (!bundle.document.is_empty()).then(|| read.to_json()),
+            roots: read.roots.len(),
+            jwt_keys: read.keys.len(),
+            url: endpoint.map(|endpoint| endpoint.url.clone()),
+            spiffe_id,
+            came_at: (!bundle.document.is_empty() && bundle.came_at > Timestamp::EPOCH)
+                .then(|| bundle.came_at.to_string()),
+            trouble,
+            ignored: Vec::new(),
+            create_index: bundle.created.0,
+            modify_index: bundle.modified.0,
+        }
+    }
+}
+
+/// `GET /v1/carrack/bundles`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let troubles = &call.edge.context.bundle_troubles;
+    let read = |view: &View| {
+        let all = view.state().federated_bundles();
+        let mut all: Vec<Entry> = all.map(|bundle| Entry::of(bundle, troubles.of(bundle))).collect();
+        all.sort_by(|one, other| one.trust_domain.cmp(&other.trust_domain));
+        Ok(all)
+    };
+    call.read(WatchKey::FederatedBundles, read).await
+}
+
+/// What is to be known of another trust domain.
+struct Wanted {
+    document: Option<String>,
+    ignored: Vec<String>,
+    endpoint: Option<BundleEndpoint>,
+}
+
+impl Wanted {
+    fn read(body: &[u8]) -> Result<Self, HttpError> {
+        let bad = |text: String| HttpError::BadRequest(text);
+        let mut fields = Fields::of_body("the bundle", body)?;
+        let (document, url) = (fields.value("Bundle"), fields.some_text("URL")?);
+        let spiffe_id = fields.some_text("SpiffeID")?;
+        fields.finish()?;
+        let document = match document {
+            Value::Null => None,
+            Value::String(text) => Some(text),
+            document => Some(document.to_string()),
+        };
+        let refused = |why: String| bad(format!("the bundle is refused: {why}"));
+        let supplied = document.as_deref().map(document::read_supplied).transpose().map_err(refused)?;
+        let document = supplied.as_ref().map(document::Bundle::to_stored).transpose().map_err(refused)?;
+        let ignored = supplied.map(|bundle| bundle.ignored).unwrap_or_default();
+        let endpoint = match (url, spiffe_id) {
+            (None, None) => None,
+            (None, Some(_)) => return Err(bad("SpiffeID needs URL: where the server with this name is".into())),
+            (Some(url), id) => {
+                check_bundle_url(&url, id.is_some()).map_err(|why| bad(format!("URL: {why}")))?;
+                id.as_deref().map(endpoint_id).transpose()?;
+                Some(BundleEndpoint { url, profile: id.map_or(BundleProfile::Web, BundleProfile::Spiffe) })
+            }
+        };
+        if document.is_none() && endpoint.is_none() {
+            return Err(bad("Bundle and URL are missing: the bundle in SPIFFE's form, or where to ask for it".into()));
+        }
+        Ok(Self { document, ignored, endpoint })
+    }
+}
+
+fn endpoint_id(text: &str) -> Result<SpiffeUri, HttpError> {
+    let invalid = |why: String| HttpError::BadRequest(format!("SpiffeID is invalid: {why}"));
+    let id = text.parse::<SpiffeUri>().map_err(|error| invalid(error.to_string()))?;
+    if id.path().is_empty() {
+        return Err(invalid(format!("it needs the path of the endpoint's server, for example {id}/spire/server")));
+    }
+    Ok(id)
+}
+
+/// An `https_spiffe` endpoint is authenticated with the bundle of its own trust domain, so that bundle must be configured first.
+fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Result<(), HttpError> {
+    let domain = id.trust_domain();
+    let is_own = state.cluster().is_some_and(|cluster| cluster.trust_domain == *domain);
+    let advice = if domain == served {
+        "give Bundle too (--bundle FILE)".to_owned()
+    } else if is_own || state.federated_bundle(domain).is_some() {
+        return Ok(());
+    } else {
+        format!("first run `carrack bundle set {domain} FILE`")
+    };
+    Err(HttpError::BadRequest(format!(
+        "the endpoint {id} cannot be authenticated without the bundle of {domain}: {advice}"
+    )))
+}
+
+/// `PUT /v1/carrack/bundles/<trust domain>`: what the request does not name stays as it is.
+pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
+    let trust_domain = trust_domain(&call)?;
+    let wanted = Wanted::read(&call.body)?;
+    let view = call.committed_view().await?;
+    view.state().only_in_primary("a bundle of another trust domain")?;
+    let former = view.state().federated_bundle(&trust_domain);
+    let document = wanted.document.or_else(|| former.map(|former| former.document.clone())).unwrap_or_default();
+    let endpoint = wanted.endpoint.or_else(|| former.and_then(|former| former.endpoint.clone()));
+    if document.is_empty()
+        && let Some(BundleEndpoint { profile: BundleProfile::Spiffe(id), .. }) = &endpoint
+    {
+        check_first_fetch(view.state(), &trust_domain, &endpoint_id(id)?)?;
+    }
+    let expected = former.map_or_else(Revision::default, |former| former.modified);
+    let bundle = FederatedBundle {
+        trust_domain: trust_domain.clone(),
+        document,
+        endpoint,
+        came_at: Timestamp::EPOCH,
+        created: Revision::default(),
+        modified: Revision::default(),
+    };
+    let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle) }).await?;
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "the bundle of another trust domain is set");
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let entry = applied
+        .state
+        .federated_bundle(&trust_domain)
+        .map(|bundle| Entry { ignored: wanted.ignored, ..Entry::of(bundle, None) });
+    Ok(call.json(&entry)?.into_response())
+}
+
+/// `DELETE /v1/carrack/bundles/<trust domain>`
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let trust_domain = trust_domain(&call)?;
+    let view = call.committed_view().await?;
+    view.state().only_in_primary("a bundle of another trust domain")?;
+    if view.state().federated_bundle(&trust_domain).is_none() {
+        return Err(HttpError::NotFound("there is no bundle of this trust domain".into()));
+    }
+    call.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "another trust domain is trusted no more");
+    call.yes()
+}
+
+fn trust_domain(call: &Call) -> Result<TrustDomain, HttpError> {
+    let text = call.text();
+    let text = text.strip_prefix("spiffe://").unwrap_or(text);
+    text.parse().map_err(|error| HttpError::BadRequest(format!("{error}")))
+}

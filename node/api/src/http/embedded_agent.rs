@@ -1,0 +1,195 @@
+//! The routes that Consul's agent answers for the workloads of its own machine. A server answers them too, for hosts without an agent.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::response::Response;
+use carrack_authority::{
+    State,
+    key::Der,
+    spiffe::{DEFAULT_NAMESPACE, Identity, Name},
+    stable_text::without_denied_prefix,
+    x509::pem,
+};
+use carrack_daemon::{
+    agent::leaf_source::KeptLeaf,
+    server::{error_reason::ErrorReason, issuance::service::IssueError},
+};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{
+    error::HttpError,
+    operator::{
+        agent_self::{About, AboutConfig, AboutMember, MemberStatus, Stats, VERSION, about_datacenter},
+        raft,
+        replica_status::Standing,
+    },
+    request::{authorization::Need, context::Call, dns_rebinding::is_loopback, parameters::Parameters},
+    response::{Answer, content_hash},
+};
+
+/// Consul's answer for a leaf: the only one of all routes that holds a private key.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Leaf<'a> {
+    serial_number: String,
+    #[serde(rename = "CertPEM")]
+    cert_pem: String,
+    #[serde(rename = "PrivateKeyPEM")]
+    private_key_pem: &'a str,
+    service: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<&'a str>,
+    #[serde(rename = "ServiceURI")]
+    service_uri: String,
+    valid_after: String,
+    valid_before: String,
+    create_index: u64,
+    modify_index: u64,
+}
+
+/// `GET /v1/agent/connect/ca/leaf/<service>`
+pub(super) async fn leaf(call: Call) -> Result<Response, HttpError> {
+    if !call.peer.is_some_and(is_loopback) {
+        let text = "a leaf with its private key is given to clients on this machine alone; \
+                    make the key where it is used and ask with `carrack leaf get` or PUT /v1/carrack/sign";
+        return Err(HttpError::PermissionDenied(text.into()));
+    }
+    let service = call.service()?;
+    let deadline = Instant::now() + call.wait();
+    loop {
+        let view = call.local_view()?;
+        let token = view.token()?;
+        let served = call.edge.leaves.leaf(token.accessor, service).await.map_err(of_issue)?;
+        let leaf = LeafAnswer::new(service, &served.leaf);
+        if leaf.is_news(&call.parameters) || Instant::now() >= deadline {
+            // Issuing may have taken seconds: the token is checked again before the server sends a key.
+            let age = call.local_view()?.freshness.staleness();
+            return leaf.respond(&call.parameters, served.is_hit.then_some(age));
+        }
+        let (accessor, index) = (token.accessor, served.leaf.index);
+        tokio::select! {
+            () = call.edge.leaves.wait_newer(accessor, service, index, deadline) => {}
+            changed = call.token_changed(&view, deadline) => changed?,
+        }
+    }
+}
+
+/// A leaf with its key, as Consul's agents answer it.
+pub(super) struct LeafAnswer<'a> {
+    service: &'a Name,
+    leaf: &'a KeptLeaf,
+    /// The hash of its certificates.
+    hash: String,
+}
+
+impl<'a> LeafAnswer<'a> {
+    pub(super) fn new(service: &'a Name, leaf: &'a KeptLeaf) -> Self {
+        let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
+        Self { service, leaf, hash: content_hash(certificates.map(Der::as_bytes)) }
+    }
+
+    /// Whether it differs from the leaf that the request has seen.
+    pub(super) fn is_news(&self, parameters: &Parameters) -> bool {
+        parameters.is_newer(self.leaf.index) && parameters.is_other(&self.hash)
+    }
+
+    /// The answer. `age`: how old a cached leaf may be; `None`: it was issued for this request.
+    pub(super) fn respond(&self, parameters: &Parameters, age: Option<Duration>) -> Result<Response, HttpError> {
+        let leaf = self.leaf;
+        let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
+        let key = leaf.key.to_pem();
+        let body = Leaf {
+            serial_number: leaf.serial.to_string(),
+            cert_pem: pem::encode_certificates(certificates),
+            private_key_pem: &key,
+            service: self.service.local().into(),
+            namespace: Some(self.service.namespace()).filter(|namespace| *namespace != DEFAULT_NAMESPACE),
+            service_uri: uri(&leaf.identity),
+            valid_after: leaf.not_before.to_string(),
+            valid_before: leaf.not_after.to_string(),
+            create_index: leaf.index,
+            modify_index: leaf.index,
+        };
+        let answer = Answer::json(&body, parameters.is_pretty)?;
+        Ok(answer.with_index(leaf.index).with_hash(&self.hash).with_cache(age).with_secret().into_response())
+    }
+}
+
+fn uri(identity: &Identity) -> String {
+    match identity {
+        Identity::Spiffe(id) => id.to_string(),
+        Identity::LinkerdDns(_) => String::new(),
+    }
+}
+
+/// What the desk refused, as HTTP has it.
+pub(super) fn of_issue(error: IssueError) -> HttpError {
+    let text = error.to_string();
+    match error {
+        IssueError::CallerMistake(_)
+        | IssueError::CsrRefused(_)
+        | IssueError::OtherIdentity { .. }
+        | IssueError::ForeignDnsName(_) => HttpError::BadRequest(text),
+        IssueError::PermissionDenied { reason: Some(ErrorReason::TokenNotFound), .. } => HttpError::TokenGone,
+        IssueError::PermissionDenied { reason: Some(ErrorReason::NamespaceNotFound), .. } => {
+            HttpError::NotFound(format!("{}: `carrack namespace create` makes one", without_denied_prefix(&text)))
+        }
+        IssueError::PermissionDenied { .. } => HttpError::PermissionDenied(without_denied_prefix(&text).into()),
+        IssueError::RateLimited { retry_after, .. } => HttpError::RateLimited { retry_after },
+        IssueError::ShareUsed(_) => HttpError::ShareUsed(text),
+        IssueError::Halted => HttpError::Halted,
+        IssueError::HaltUnknown(_) => HttpError::HaltUnknown(text),
+        IssueError::NoRoom(_) => HttpError::NoRoom(text),
+        IssueError::Unavailable(_) | IssueError::IssuerRefused(_) => HttpError::Unavailable(text),
+        IssueError::OutcomeUnknown => HttpError::OutcomeUnknown(text),
+    }
+}
+
+/// `GET /v1/agent/self`: what clients read to learn the datacenter, and who may read this machine, about it.
+pub(super) async fn about(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let own = &call.edge.context.identity;
+    if view.caller.expect(Need::AgentRead(&own.name), view.state()).is_err() {
+        return Ok(call.json(&about_datacenter(&own.datacenter))?.into_response());
+    }
+    let (state, standing) = (view.state(), Standing::of(&call.edge.context.replica));
+    let member = match state.member(own.node) {
+        Some(member) => raft::about(member, state, &standing, own.node),
+        None => AboutMember::new(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
+    };
+    let config = AboutConfig {
+        datacenter: own.datacenter.to_string(),
+        primary_datacenter: view.state().primary().unwrap_or(&own.datacenter).to_string(),
+        node_name: own.name.to_string(),
+        node_id: Some(own.node.to_string()),
+        server: true,
+        version: VERSION,
+    };
+    let stats = Stats::with([("consul", stats_of_server(&standing, state)), ("raft", stats_of_raft(&standing))]);
+    Ok(call.json(&About { config, member, stats })?.into_response())
+}
+
+fn stats_of_server(standing: &Standing, state: &State) -> BTreeMap<&'static str, String> {
+    let leader = standing.leader.and_then(|leader| state.member(leader));
+    BTreeMap::from([
+        ("server", true.to_string()),
+        ("leader", standing.is_leader().to_string()),
+        ("leader_addr", leader.map(|leader| leader.addresses.raft.clone()).unwrap_or_default()),
+        ("known_datacenters", (state.datacenters().count() + 1).to_string()),
+    ])
+}
+
+fn stats_of_raft(standing: &Standing) -> BTreeMap<&'static str, String> {
+    let role = standing.role();
+    let is_voter = standing.voters.contains(&standing.node);
+    BTreeMap::from([
+        ("state", role[..1].to_uppercase() + &role[1..]),
+        ("term", standing.term.to_string()),
+        ("last_log_index", standing.last_log.to_string()),
+        ("commit_index", standing.committed.to_string()),
+        ("applied_index", standing.applied.to_string()),
+        ("last_snapshot_index", standing.snapshot.to_string()),
+        ("num_peers", (standing.voters.len() - usize::from(is_voter)).to_string()),
+    ])
+}

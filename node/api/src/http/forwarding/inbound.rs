@@ -1,0 +1,45 @@
+//! Requests that servers of other datacenters, or agents, pass on for their clients.
+
+use axum::{
+    Router,
+    body::{Body, Bytes, to_bytes},
+    http::{HeaderValue, Request, StatusCode, Uri, header},
+};
+use carrack_daemon::server::federation::forwarding::{ForwardedRequest, ForwardedResponse};
+use tower::ServiceExt;
+
+use super::outbound::{ANSWER_BYTES_MAX, is_passed_on};
+use crate::http::{routes::written_table, state::Edge};
+
+/// Answers a request that another datacenter's server has passed on, as it would be answered here.
+pub(crate) async fn answer_forwarded(edge: &Edge, router: &Router, request: ForwardedRequest) -> ForwardedResponse {
+    let uri: Result<Uri, _> = request.path_and_query.parse();
+    let Ok(uri) = uri else { return plain(StatusCode::BAD_REQUEST, "the path cannot be decoded") };
+    let table = written_table(&request.method, uri.path());
+    let mut forwarded = Request::new(Body::from(request.body));
+    *forwarded.method_mut() = request.method;
+    *forwarded.uri_mut() = uri;
+    for (name, value) in request.headers {
+        forwarded.headers_mut().append(name, value);
+    }
+    let Ok(response) = router.clone().oneshot(forwarded).await;
+    let (parts, body) = response.into_parts();
+    let Ok(body) = to_bytes(body, ANSWER_BYTES_MAX).await else {
+        let text = format!("the answer has more than {ANSWER_BYTES_MAX} bytes: ask a server of that datacenter itself");
+        return plain(StatusCode::INSUFFICIENT_STORAGE, &text);
+    };
+    // The sender waits until it has replicated this revision, so it must be a revision of the primary's log.
+    let state = &edge.context.replica.state().state;
+    let index = table.map_or(0, |table| match state.primary() {
+        Some(_) => state.progress(table).cursor.revision.0,
+        None => state.table_revision(table).0,
+    });
+    let headers = parts.headers.iter().filter(|(name, _)| is_passed_on(name));
+    let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
+    ForwardedResponse { status: parts.status, headers, body, index }
+}
+
+fn plain(status: StatusCode, text: &str) -> ForwardedResponse {
+    let media_type = (header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    ForwardedResponse { status, headers: vec![media_type], body: Bytes::copy_from_slice(text.as_bytes()), index: 0 }
+}

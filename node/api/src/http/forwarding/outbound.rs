@@ -1,0 +1,268 @@
+//! Requests that another datacenter answers: those with its name in `dc`, and in a secondary the writes of what holds everywhere.
+//! The token is not looked at here: it may be one of that datacenter alone, which checks it itself.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    body::{Body, Bytes},
+    extract::Query,
+    http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
+    response::Response,
+};
+use carrack_authority::{WatchKey, federation::Table, redacted::Given, stable_text::NO_PATH_TO_DATACENTER};
+use carrack_base::log;
+use carrack_daemon::server::federation::forwarding::{CallError, ForwardedRequest, ForwardedResponse};
+use tokio::time::Instant;
+
+use crate::http::{
+    error::{HttpError, RETRY_AFTER},
+    request::{
+        context::Route,
+        parameters::{NAMESPACE, Parameters},
+    },
+    state::Edge,
+};
+
+/// How long another datacenter may take to answer what does not wait for a change: the slowest is a change of the CA configuration, which
+/// waits for a rotation.
+const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+/// The largest answer that is passed on: a list of ten thousand tokens.
+pub(crate) const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// How long a write in the primary waits to be here too, so that its sender reads what he wrote.
+const HERE_WITHIN: Duration = Duration::from_secs(5);
+
+/// A secret that no token has.
+const NOBODY: &str = "nobody";
+const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+
+/// How long a request may take that is answered elsewhere.
+pub(crate) fn answered_within(parameters: &Parameters) -> Duration {
+    let wait = parameters.waits();
+    // The jitter is a sixteenth at most.
+    if parameters.index > 0 { wait + wait / 8 + ANSWER_WITHIN } else { ANSWER_WITHIN }
+}
+
+/// A request as it is passed on, should it be.
+pub(crate) struct Passage {
+    parts: Parts,
+    body: Bytes,
+}
+
+impl Passage {
+    pub(crate) fn new(parts: Parts, body: Bytes) -> Self {
+        Self { parts, body }
+    }
+
+    /// Has the request answered by another datacenter.
+    pub(crate) async fn to(
+        self,
+        edge: &Arc<Edge>,
+        route: &Route,
+        parameters: &Parameters,
+        datacenter: &str,
+    ) -> Result<Response, HttpError> {
+        if !route.is_forwardable {
+            return Err(HttpError::BadRequest(format!(
+                "`dc` names the datacenter `{}`, but this is about the machine that is asked: ask a server or agent there",
+                Given::new(datacenter)
+            )));
+        }
+        let body = match route.passed_on {
+            _ if route.method == Method::GET => Bytes::new(),
+            Some(passed_on) => passed_on(&self.body)?,
+            None => self.body.clone(),
+        };
+        let _places = edge.forwarding.places(parameters)?;
+        let within = answered_within(parameters);
+        let request = ForwardedRequest {
+            method: self.parts.method.clone(),
+            path_and_query: self.path_and_query(Some(datacenter))?,
+            headers: self.headers(parameters),
+            body,
+        };
+        let is_write = route.method != Method::GET;
+        let answered = edge.context.others.call(datacenter, request, within).await;
+        let answered = answered.map_err(|error| of_call(error, is_write))?;
+        if let Some(table) = route.table.filter(|_| answered.status.is_success()) {
+            wait_until_here(edge, table, answered.index).await;
+        }
+        Ok(response(answered))
+    }
+
+    /// Sends this request to `datacenter` without its body to check authorization, because the token may be local to that datacenter.
+    /// Returns the response if it is a refusal.
+    ///
+    /// Every release checks the token before it parses the body. So a body that is not JSON gets 400 exactly when the token is accepted, and
+    /// changes nothing.
+    pub(crate) async fn remote_refusal(
+        &self,
+        edge: &Edge,
+        parameters: &Parameters,
+        datacenter: &str,
+    ) -> Result<Option<Response>, HttpError> {
+        let _places = edge.forwarding.places(parameters)?;
+        let probe = ForwardedRequest {
+            method: self.parts.method.clone(),
+            path_and_query: self.path_and_query(Some(datacenter))?,
+            headers: self.headers(parameters),
+            body: Bytes::from_static(b"["),
+        };
+        let answered = edge.context.others.call(datacenter, probe, ANSWER_WITHIN).await;
+        let answered = answered.map_err(|error| of_call(error, false))?;
+        Ok((answered.status != StatusCode::BAD_REQUEST).then(|| response(answered)))
+    }
+
+    /// The request as a server of this datacenter answers it. What it says of a datacenter that server reads.
+    pub(crate) fn to_server(&self, parameters: &Parameters) -> Result<ForwardedRequest, HttpError> {
+        Ok(ForwardedRequest {
+            method: self.parts.method.clone(),
+            path_and_query: self.path_and_query(None)?,
+            headers: self.headers(parameters),
+            body: self.body.clone(),
+        })
+    }
+
+    /// The path and the query, without the token and with the datacenter that shall answer, if it is not the one that was named.
+    fn path_and_query(&self, datacenter: Option<&str>) -> Result<String, HttpError> {
+        let uri = &self.parts.uri;
+        let is_kept = |pair: &&str| {
+            let name = pair_name(pair);
+            !name.is_some_and(|name| name == "token" || (name == "dc" && datacenter.is_some()))
+        };
+        let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).filter(is_kept);
+        let own = datacenter.map(|datacenter| format!("dc={datacenter}"));
+        let query: Vec<&str> = kept.chain(own.as_deref()).collect();
+        let text = format!("{}?{}", uri.path(), query.join("&"));
+        // The name came from a client: it must not add anything to the query.
+        let is_safe = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        match datacenter.filter(|name| !is_safe(name)) {
+            None => Ok(text),
+            Some(unsafe_name) => {
+                Err(HttpError::NoPath(format!("{NO_PATH_TO_DATACENTER} `{}`", Given::new(unsafe_name))))
+            }
+        }
+    }
+
+    fn headers(&self, parameters: &Parameters) -> Vec<(HeaderName, HeaderValue)> {
+        let mut headers = Vec::new();
+        for name in [header::CONTENT_TYPE, header::ACCEPT, NAMESPACE] {
+            if let Some(value) = self.parts.headers.get(&name) {
+                headers.push((name, value.clone()));
+            }
+        }
+        if let Some(secret) = &parameters.secret {
+            // What is no UUID is nobody's token, and may be another system's password: it is not shown around.
+            let text = secret.as_uuid().map_or_else(|| NOBODY.to_owned(), |secret| secret.to_string());
+            let mut value = HeaderValue::from_str(&text).expect("a UUID is a header's value");
+            value.set_sensitive(true);
+            headers.push((CONSUL_TOKEN, value));
+        }
+        headers
+    }
+}
+
+/// The decoded name of a pair in a query.
+fn pair_name(pair: &str) -> Option<String> {
+    let uri: Uri = format!("/?{pair}").parse().ok()?;
+    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&uri).ok()?;
+    pairs.into_iter().next().map(|(name, _)| name)
+}
+
+fn of_call(error: CallError, is_write: bool) -> HttpError {
+    match error {
+        CallError::Unknown { .. } => HttpError::NoPath(error.to_string()),
+        CallError::Busy(_) => HttpError::RateLimited { retry_after: RETRY_AFTER },
+        CallError::OutcomeUnknown(_) if is_write => HttpError::OutcomeUnknown(error.to_string()),
+        CallError::Unreachable(_) | CallError::OutcomeUnknown(_) => HttpError::Unavailable(error.to_string()),
+    }
+}
+
+/// Waits a while until a table of the primary is followed here up to a revision.
+async fn wait_until_here(edge: &Edge, table: Table, revision: u64) {
+    let deadline = Instant::now() + HERE_WITHIN;
+    let replica = &edge.context.replica;
+    while Instant::now() < deadline {
+        let applied = replica.state();
+        // A datacenter that follows nothing is not the one where this is waited for.
+        if applied.state.primary().is_none() || applied.state.progress(table).cursor.revision.0 >= revision {
+            return;
+        }
+        let seen = applied.state.modified(&WatchKey::Followed);
+        if let Err(error) = replica.wait_for(WatchKey::Followed, seen, deadline).await {
+            log::debug!(%error, "a write in the primary is not waited for");
+            return;
+        }
+    }
+}
+
+/// What is passed on of an answer's headers: those that clients of Consul read.
+pub(crate) fn is_passed_on(name: &HeaderName) -> bool {
+    let others = [
+        header::CONTENT_TYPE,
+        header::RETRY_AFTER,
+        header::CACHE_CONTROL,
+        header::X_CONTENT_TYPE_OPTIONS,
+        header::ALLOW,
+        header::AGE,
+    ];
+    let begins = ["x-consul-", "x-carrack-", "x-cache"];
+    begins.iter().any(|begin| name.as_str().starts_with(begin)) || others.contains(name)
+}
+
+/// An answer as it goes to the client.
+pub(crate) fn response(answered: ForwardedResponse) -> Response {
+    let mut response = Response::new(Body::from(answered.body));
+    *response.status_mut() = answered.status;
+    for (name, mut value) in answered.headers {
+        if is_passed_on(&name) {
+            value.set_sensitive(false);
+            response.headers_mut().insert(name, value);
+        }
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Request;
+
+    use super::*;
+
+    fn passage(query: &str, token: &str) -> (Passage, Parameters) {
+        let request = Request::builder().uri(format!("/v1/acl/tokens?{query}")).header("cookie", "a=b");
+        let request = if token.is_empty() { request } else { request.header("x-consul-token", token) };
+        let (parts, ()) = request.body(()).unwrap().into_parts();
+        let parameters = Parameters::read(&parts.uri, &parts.headers, "dc1").unwrap();
+        (Passage::new(parts, Bytes::new()), parameters)
+    }
+
+    const SECRET: &str = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
+
+    #[test]
+    fn a_token_leaves_the_url_and_nothing_else_of_the_headers_goes_along() {
+        for query in [format!("token={SECRET}&dc=dc2&pretty"), format!("dc=dc2&%74oken={SECRET}&pretty")] {
+            let (passage, parameters) = passage(&query, "");
+            assert_eq!(passage.path_and_query(Some("dc2")), Ok("/v1/acl/tokens?pretty&dc=dc2".into()));
+            assert_eq!(passage.path_and_query(None), Ok("/v1/acl/tokens?dc=dc2&pretty".into()));
+            assert_eq!(passage.headers(&parameters), [(CONSUL_TOKEN, HeaderValue::from_static(SECRET))]);
+        }
+        let (anonymous, parameters) = passage("dc=dc2", "");
+        assert_eq!(anonymous.headers(&parameters), []);
+    }
+
+    #[test]
+    fn what_cannot_be_a_token_of_ours_is_nobodys_there_too() {
+        for other in ["a-password", &"x".repeat(100)] {
+            let (passage, parameters) = passage("dc=dc2", other);
+            assert_eq!(passage.headers(&parameters), [(CONSUL_TOKEN, HeaderValue::from_static(NOBODY))]);
+        }
+    }
+
+    #[test]
+    fn a_datacenters_name_adds_nothing_to_the_query() {
+        let (passage, _) = passage("pretty", SECRET);
+        for name in ["dc2&stale", "dc2#", "dc2 ", "dc/2", "dc%32"] {
+            assert!(matches!(passage.path_and_query(Some(name)), Err(HttpError::NoPath(_))), "{name}");
+        }
+    }
+}

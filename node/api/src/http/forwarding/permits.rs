@@ -1,0 +1,74 @@
+//! The places of requests that other datacenters answer.
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::http::{
+    error::{HttpError, RETRY_AFTER},
+    request::parameters::Parameters,
+};
+
+/// The most blocking queries that wait for other datacenters at once.
+const WAITING_MAX: usize = 256;
+/// The most other requests that wait for other datacenters at once: none waits long.
+const PROMPT_MAX: usize = 256;
+/// The most requests without a token among either: anybody can send them.
+const ANONYMOUS_MAX: usize = 32;
+
+/// The places of requests that wait for other datacenters. Who waits for long takes none of those who do not.
+pub struct Forwarding {
+    waiting: Semaphore,
+    prompt: Semaphore,
+    anonymous: Semaphore,
+}
+
+impl Default for Forwarding {
+    fn default() -> Self {
+        Self::of(WAITING_MAX, PROMPT_MAX, ANONYMOUS_MAX)
+    }
+}
+
+impl Forwarding {
+    /// So many that wait, of the others, and without a token among either.
+    pub(crate) const fn of(waiting: usize, prompt: usize, anonymous: usize) -> Self {
+        Self {
+            waiting: Semaphore::const_new(waiting),
+            prompt: Semaphore::const_new(prompt),
+            anonymous: Semaphore::const_new(anonymous),
+        }
+    }
+
+    /// The places that a request takes.
+    pub(crate) fn places(&self, parameters: &Parameters) -> Result<Places<'_>, HttpError> {
+        self.of_kind(parameters.index > 0, parameters.secret.is_some())
+    }
+
+    fn of_kind(&self, waits: bool, has_token: bool) -> Result<Places<'_>, HttpError> {
+        let kind = if waits { &self.waiting } else { &self.prompt };
+        let anonymous = if has_token { None } else { Some(place(&self.anonymous)?) };
+        Ok((place(kind)?, anonymous))
+    }
+}
+
+fn place(of: &Semaphore) -> Result<SemaphorePermit<'_>, HttpError> {
+    of.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
+}
+
+/// What a request takes while it is answered elsewhere.
+type Places<'a> = (SemaphorePermit<'a>, Option<SemaphorePermit<'a>>);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_waits_for_long_and_who_has_no_token_take_no_place_of_the_others() {
+        let forwarding = Forwarding::default();
+        let waiting: Vec<_> = (0..WAITING_MAX).map(|_| forwarding.of_kind(true, true).unwrap()).collect();
+        assert!(forwarding.of_kind(true, true).is_err());
+        let anonymous: Vec<_> = (0..ANONYMOUS_MAX).map(|_| forwarding.of_kind(false, false).unwrap()).collect();
+        assert!(forwarding.of_kind(false, false).is_err());
+        assert!(forwarding.of_kind(false, true).is_ok(), "a write with a token");
+        drop((waiting, anonymous));
+        assert!(forwarding.of_kind(true, false).is_ok());
+    }
+}

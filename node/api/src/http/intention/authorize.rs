@@ -1,0 +1,238 @@
+//! `POST /v1/agent/connect/authorize`: whether a connection may be, decided on what this machine knows. A server and an agent read the
+//! same body and answer in the same form.
+
+use std::time::Duration;
+
+use axum::{body::Bytes, response::Response};
+use carrack_authority::{
+    State,
+    id::Serial,
+    intention::{Authorized, ClientId, Connection, Known, Party, Request, ShownCertificate, authorize as decide},
+    key::Der,
+    redacted::Given,
+    root::Ca,
+    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
+    x509::{CertificateFacts, pem},
+};
+use carrack_base::jwt::document;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::http::{
+    ca::leaves::serial,
+    error::HttpError,
+    request::{
+        authorization::{Need, service},
+        context::{Call, of_read},
+        json_fields::Fields,
+    },
+};
+
+/// What is asked.
+pub(crate) struct Question {
+    pub(crate) target: Name,
+    destination: Party,
+    pub(crate) client: ClientId,
+    pub(crate) serial: Option<Serial>,
+    certificate: Option<ShownCertificate>,
+}
+
+impl Question {
+    /// About a connection that a proxy has accepted. `chain`: what the client has shown, as far as the proxy passes it on.
+    pub(crate) fn of_connection(
+        target: Name,
+        client: ClientId,
+        chain: Option<&str>,
+        is_whole_chain: bool,
+    ) -> Result<Self, HttpError> {
+        let certificate = chain.map(client_certificate).transpose()?;
+        let certificate = certificate.map(|shown| ShownCertificate { is_whole_chain, ..shown });
+        let serial = certificate.as_ref().map(|shown| shown.facts.serial);
+        Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
+    }
+
+    /// Reads the body. The target lies in `namespace` where the body names no other.
+    pub(crate) fn read(body: &Bytes, namespace: &Name, ours: &TrustDomain) -> Result<Self, HttpError> {
+        let bad = |text: String| HttpError::BadRequest(text);
+        let mut fields = Fields::of_body("the question", body)?;
+        let (target, client) = (fields.some_text("Target")?, fields.some_text("ClientCertURI")?);
+        let number = fields.some_text("ClientCertSerial")?;
+        let certificate = fields.some_text("ClientCert")?;
+        if fields.some_text("Partition")?.is_some_and(|value| value != "default") {
+            return Err(bad("Partition must be `default`: there is no other here".into()));
+        }
+        let named = fields.some_text("Namespace")?.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
+        let named = named.transpose().map_err(|error| bad(error.to_string()))?;
+        fields.finish()?;
+        let target = target.ok_or_else(|| bad("Target service must be specified".into()))?;
+        let client = client.ok_or_else(|| bad("ClientCertURI must be specified".into()))?;
+        let certificate = certificate.as_deref().map(client_certificate).transpose()?;
+        // The certificate's own serial counts where none is given.
+        let given = number.map(|text| serial(&text)).transpose()?;
+        let target = service("Target", &target, named.as_ref().unwrap_or(namespace))?;
+        Ok(Self {
+            destination: Party::Service(target.clone()),
+            target,
+            client: client_id(&client, ours)
+                .map_err(|error| bad(format!("ClientCertURI is not a valid identity: {error}")))?,
+            serial: given.or_else(|| certificate.as_ref().map(|shown| shown.facts.serial)),
+            certificate,
+        })
+    }
+
+    /// Rejects a path that carrack does not issue, as Consul does, unless `is_expected`: its trust domain is federated, or an intention
+    /// names the ID.
+    pub(crate) fn check_client_path(&self, is_expected: impl FnOnce(&TrustDomain) -> bool) -> Result<(), HttpError> {
+        match &self.client {
+            ClientId::Foreign(id) if id.to_spiffe_id().is_none() && !is_expected(id.trust_domain()) => {
+                let error = SpiffeError::UnknownPath(Given::new(id.as_str()).to_string());
+                Err(HttpError::BadRequest(format!("ClientCertURI is not a valid identity: {error}")))
+            }
+            ClientId::Foreign(_) | ClientId::Local(_) => Ok(()),
+        }
+    }
+
+    /// The namespace of the client or the target, if that is a deleted one.
+    pub(crate) fn deleted_namespace(&self, is_deleted: impl Fn(&str) -> bool) -> Option<&str> {
+        let mut named = self.client.service().into_iter().chain([&self.target]).map(Name::namespace);
+        named.find(|name| *name != DEFAULT_NAMESPACE && is_deleted(name))
+    }
+
+    /// The question as the decision takes it.
+    pub(crate) fn connection<'a>(&'a self, request: Option<&'a Request>) -> Connection<'a> {
+        Connection {
+            request,
+            target: &self.target,
+            client: &self.client,
+            serial: self.serial,
+            certificate: self.certificate.as_ref(),
+        }
+    }
+
+    /// Whether who has issued the client's certificate counts, and not only what that says.
+    pub(crate) fn is_about_issuer(&self, is_any_revoked: bool) -> bool {
+        self.certificate.as_ref().is_some_and(|shown| is_any_revoked || !shown.above.is_empty())
+    }
+
+    /// Of the issuers that this server knows, the one that a leaf without a chain names.
+    fn issuers(&self, state: &State) -> Vec<Der> {
+        let Some(shown) = self.certificate.as_ref().filter(|shown| shown.above.is_empty()) else { return Vec::new() };
+        let named = shown.facts.authority_key_id;
+        let all = || {
+            let own = state.issuers().map(|issuer| (issuer.id, &issuer.certificate));
+            own.chain(state.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate)))
+        };
+        let found: Vec<Der> = all().filter(|(id, _)| Some(*id) == named).map(|(_, der)| der.clone()).collect();
+        if !found.is_empty() {
+            return found;
+        }
+        // A CA outside of the servers gives issuers key identifiers of its own.
+        let key_id = |der: &Der| CertificateFacts::read(der.as_bytes()).ok().and_then(|facts| facts.key_id);
+        all().filter(|(_, der)| key_id(der) == named).map(|(_, der)| der.clone()).collect()
+    }
+
+    /// What whoever asks must be allowed to do: be the target, and see who may reach it, as with Consul.
+    pub(crate) fn needs(&self) -> [Need<'_>; 2] {
+        [Need::ServiceWrite(&self.target), Need::IntentionRead(&self.destination)]
+    }
+}
+
+/// The roots in a federated bundle. A bundle that is missing, not fetched yet or unreadable has none, so its clients are denied.
+pub(crate) fn federated_roots(document: Option<&str>) -> Vec<Der> {
+    document.and_then(|document| document::read(document).ok()).map(|bundle| bundle.roots).unwrap_or_default()
+}
+
+/// The roots that this server trusts for another trust domain.
+pub(crate) fn roots_of_partner(state: &State, partner: &TrustDomain) -> Vec<Der> {
+    federated_roots(state.federated_bundle(partner).map(|bundle| bundle.document.as_str()))
+}
+
+/// A SPIFFE id, whose scheme and trust domain have no letter case (SPIFFE-ID, section 2). Its path has, and is never percent-encoded.
+fn client_id(text: &str, ours: &TrustDomain) -> Result<ClientId, SpiffeError> {
+    let path = text.match_indices('/').nth(2).map_or(text.len(), |(place, _)| place);
+    let (authority, path) = text.split_at(path);
+    ClientId::parse(&(authority.to_ascii_lowercase() + path), ours)
+}
+
+fn client_certificate(text: &str) -> Result<ShownCertificate, HttpError> {
+    let shown = pem::decode_certificates(text).ok().and_then(shown_certificate);
+    shown.ok_or_else(|| HttpError::BadRequest("ClientCert does not begin with a certificate in PEM".into()))
+}
+
+fn shown_certificate(chain: Vec<Der>) -> Option<ShownCertificate> {
+    let mut chain = chain.into_iter();
+    let der = chain.next()?;
+    let facts = CertificateFacts::read(der.as_bytes()).ok()?;
+    Some(ShownCertificate { der, facts, above: chain.collect(), is_whole_chain: false })
+}
+
+/// Consul's answer.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Answered {
+    authorized: bool,
+    reason: String,
+}
+
+impl From<Authorized> for Answered {
+    fn from(Authorized { is_allowed, reason, .. }: Authorized) -> Self {
+        Self { authorized: is_allowed, reason }
+    }
+}
+
+/// How long a server that has just started may take to catch up before it decides.
+pub(crate) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+
+/// On a server: from what it has applied, which needs no quorum, once it has caught up.
+pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
+    let trust_domain = &call.edge.context.identity.trust_domain;
+    let question = Question::read(&call.body, &call.namespace()?, trust_domain)?;
+    call.edge.context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await.map_err(of_read)?;
+    let view = call.local_view()?;
+    question.needs().into_iter().try_for_each(|need| view.caller.expect(need, view.state()))?;
+    let state = view.state();
+    let revoked_issuers = state.revoked_issuers();
+    let is_any_revoked = revoked_issuers.all().next().is_some();
+    let roots = match &question.client {
+        ClientId::Foreign(id) => roots_of_partner(state, id.trust_domain()),
+        ClientId::Local(_) if question.is_about_issuer(is_any_revoked) => {
+            state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect()
+        }
+        ClientId::Local(_) => Vec::new(),
+    };
+    let known = Known {
+        trust_domain,
+        default: call.edge.context.default_policy,
+        revocation: question.serial.and_then(|serial| state.revocations().of_serial(&serial)).map(|found| &**found),
+        revoked_issuers,
+        deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),
+        roots: &roots,
+        issuers: &if is_any_revoked { question.issuers(state) } else { Vec::new() },
+        now: call.now(),
+    };
+    let rows: Vec<_> = match question.client.source() {
+        Some(source) => state.intentions().about(&source, &question.target).collect(),
+        None => Vec::new(),
+    };
+    question.check_client_path(|partner| !rows.is_empty() || state.federated_bundle(partner).is_some())?;
+    let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
+    call.edge.context.metrics.count_decision(answered.is_allowed, answered.ground);
+    Ok(call.json(&Answered::from(answered))?.with_freshness(view.freshness).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scheme_and_trust_domain_of_a_client_have_no_letter_case_and_its_path_has() {
+        let ours = "a.b".parse().unwrap();
+        let id = client_id("SPIFFE://Test.Example/ns/default/dc/dc1/svc/Web", &ours).unwrap();
+        assert_eq!(id.to_string(), "spiffe://test.example/ns/default/dc/dc1/svc/Web");
+        for text in
+            ["spiffe://a.b/ns/default/dc/dc1/svc/%61a", "spiffe://a.b/NS/default/dc/dc1/svc/a", "SPIFFE://", "", "//é"]
+        {
+            assert!(client_id(text, &ours).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Intentions are read: listed, matched, checked, explained. A blocking query waits for the destinations that it names and for `*`, and
+//! for no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::response::Response;
+use carrack_authority::{
+    State, WatchKey,
+    intention::{
+        Decider, Decision, DefaultPolicy, Intention, OWN_FULL_ID, Party, Request, Source, claims::VerifiedClaims,
+        decide, not_federated, service_of_path,
+    },
+    redacted::Given,
+    spiffe::Name,
+};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::{
+    authorize::roots_of_partner,
+    json::IntentionEntry,
+    parties::{party, source},
+};
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        parameters::parse_uuid,
+        uuids::not_uuid,
+    },
+};
+
+/// The most names of one match: each is waited for by itself.
+const MATCHED_NAMES_MAX: usize = 32;
+/// The most headers of a request that is explained.
+const HEADERS_MAX: usize = 32;
+
+/// `GET /v1/connect/intentions`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let (view, index) = call.watched(WatchKey::Intentions).await?;
+    let readable = view.state().authorizer(view.token()?);
+    let all = view.state().intentions();
+    let is_readable =
+        |row: &&Intention| readable.intention_read(&row.source) || readable.intention_read(&row.destination);
+    let namespace = call.listed_namespace();
+    let is_asked = |end: &Party| matches!(end.namespace(), "*") || end.namespace() == namespace.as_str();
+    let is_asked =
+        |row: &&Intention| call.parameters.is_of_every_namespace || is_asked(&row.destination) || is_asked(&row.source);
+    let mut rows: Vec<&Intention> = all.all().map(|row| &**row).filter(is_asked).filter(is_readable).collect();
+    rows.sort_by(|one, other| one.order().cmp(&other.order()));
+    let is_filtered = rows.len() < all.count();
+    let entries: Vec<_> = rows.into_iter().map(IntentionEntry::of).collect();
+    let answer = call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
+    Ok(answer.into_response())
+}
+
+/// `GET /v1/connect/intentions/match`
+pub(crate) async fn matching(call: Call) -> Result<Response, HttpError> {
+    let is_by_source = match call.parameters.text("by") {
+        Some("source") => true,
+        Some("destination") => false,
+        None => return Err(bad("required query parameter 'by' not set")),
+        Some(_) => return Err(bad("'by' parameter must be one of 'source' or 'destination'")),
+    };
+    let names: Vec<&str> = call.parameters.texts("name").collect();
+    if names.is_empty() {
+        return Err(bad("required query parameter 'name' not set"));
+    }
+    if names.len() > MATCHED_NAMES_MAX {
+        let text = format!("{} names are asked for, at most {MATCHED_NAMES_MAX} are answered at once", names.len());
+        return Err(HttpError::BadRequest(text));
+    }
+    let namespace = call.namespace()?;
+    let parties = names.iter().map(|name| match is_by_source {
+        true => source("name", name, &namespace),
+        false => party("name", name, &namespace),
+    });
+    let parties: Vec<Party> = parties.collect::<Result<_, _>>()?;
+    let keys: BTreeSet<WatchKey> = match is_by_source {
+        // Which destinations a source has, any write may change.
+        true => BTreeSet::from([WatchKey::Intentions]),
+        false => parties.iter().map(WatchKey::entry_of).chain([WatchKey::IntentionsOfAny]).collect(),
+    };
+    let (view, index) = call.watched_any(&keys.into_iter().collect::<Vec<_>>()).await?;
+    let mut matches = BTreeMap::new();
+    for (name, party) in names.into_iter().zip(&parties) {
+        view.caller.expect(Need::IntentionRead(party), view.state())?;
+        matches.insert(name, matching_one(&view, is_by_source, party));
+    }
+    Ok(call.json(&matches)?.with_index(index).with_freshness(view.freshness).into_response())
+}
+
+fn matching_one(view: &View, is_by_source: bool, party: &Party) -> Vec<IntentionEntry> {
+    let intentions = view.state().intentions();
+    match party {
+        party if is_by_source => {
+            let mut rows = match Source::of_party(party) {
+                Some(source) => intentions.matching_source(&source),
+                // Of a wildcard, as of a destination: those that are written for it.
+                None => intentions.all().filter(|row| row.source == *party).collect(),
+            };
+            rows.sort_by(|one, other| one.order().cmp(&other.order()));
+            rows.into_iter().map(|row| IntentionEntry::of(row)).collect()
+        }
+        Party::Service(name) => intentions.matching_destination(name).map(|row| IntentionEntry::of(row)).collect(),
+        wide => intentions.of_destination(wide).map(|row| IntentionEntry::of(row)).collect(),
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Checked {
+    allowed: bool,
+}
+
+/// `GET /v1/connect/intentions/check`
+pub(crate) async fn check(call: Call) -> Result<Response, HttpError> {
+    if let Some(kind) = call.parameters.text("source-type").filter(|kind| *kind != "consul") {
+        return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Given::new(kind))));
+    }
+    let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
+    let source = Source::of_party(&party).ok_or_else(|| bad("source stands for several services: name one"))?;
+    let view = call.view().await?;
+    view.caller.expect(Need::ServiceRead(&destination), view.state())?;
+    let rows: Vec<_> = view.state().intentions().about(&source, &destination).collect();
+    let default = call.edge.context.default_policy;
+    let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
+    let allowed = decision.is_allowed && untrusted_source(&call, view.state(), &party).is_none();
+    let answer = call.json(&Checked { allowed })?.with_freshness(view.freshness);
+    Ok(answer.into_response())
+}
+
+/// Why `authorize` denies this source whatever the intentions say: its trust domain has no trusted root.
+fn untrusted_source(call: &Call, state: &State, source: &Party) -> Option<String> {
+    let (id, ours) = (source.full_id()?, &call.edge.context.identity.trust_domain);
+    (id.trust_domain() != ours && roots_of_partner(state, id.trust_domain()).is_empty())
+        .then(|| not_federated(&id, ours))
+}
+
+/// How a decision came about.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Explained {
+    allowed: bool,
+    /// In Consul's words.
+    reason: String,
+    /// What of an intention that is about requests decided; empty where the reason says all.
+    detail: String,
+    /// The intention that decided; `null`: none is about source and destination.
+    intention: Option<IntentionEntry>,
+    /// The other intentions about both, in the order of precedence.
+    beaten: Vec<IntentionEntry>,
+    /// What holds where no intention decides: `allow` or `deny`.
+    default: &'static str,
+    /// Where that comes from: `default_intention_policy`, `acl`, or `full_id` for a source that no default policy admits.
+    default_from: &'static str,
+    /// Another source for which there are intentions, whose name differs in letter case alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    similar_source: Option<String>,
+}
+
+impl Explained {
+    fn of(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPolicy) -> Self {
+        let intention = match decision.decider {
+            Decider::L4(intention) | Decider::L7(intention, _) => Some(IntentionEntry::of(intention)),
+            Decider::Default(_) => None,
+        };
+        Self {
+            allowed: decision.is_allowed,
+            reason: match (source, &intention) {
+                (Source::FullId(_), None) => "No intention has this SPIFFE ID as its source".into(),
+                _ => decision.reason(),
+            },
+            detail: decision.detail(),
+            intention,
+            beaten: decision.beaten.iter().map(|row| IntentionEntry::of(row)).collect(),
+            default: source.default(default).action().as_str(),
+            default_from: match default {
+                _ if matches!(source, Source::FullId(_)) => "full_id",
+                DefaultPolicy::Intentions(_) => "default_intention_policy",
+                DefaultPolicy::Acl(_) => "acl",
+            },
+            similar_source: None,
+        }
+    }
+}
+
+/// `GET /v1/carrack/intention/explain`
+pub(crate) async fn explain(call: Call) -> Result<Response, HttpError> {
+    let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
+    let source = Source::of_party(&party).ok_or_else(|| bad("source stands for several services: name one"))?;
+    let request = request(&call)?;
+    let bundles = matches!(source, Source::FullId(_)).then_some(WatchKey::FederatedBundles);
+    let keys: Vec<WatchKey> = WatchKey::intentions_matching(&destination).into_iter().chain(bundles).collect();
+    let (view, index) = call.watched_any(&keys).await?;
+    view.caller.expect(Need::IntentionRead(&Party::Service(destination.clone())), view.state())?;
+    let rows: Vec<_> = view.state().intentions().about(&source, &destination).collect();
+    let default = call.edge.context.default_policy;
+    let decision = decide(rows.iter().map(|row| &***row), &source, &destination, request.as_ref(), default);
+    let similar_source = similar_source(view.state(), &party, &destination);
+    let mut explained = Explained { similar_source, ..Explained::of(&decision, &source, default) };
+    if let Some(reason) = untrusted_source(&call, view.state(), &party) {
+        explained = Explained { allowed: false, reason, detail: String::new(), ..explained };
+    }
+    let answer = call.json(&explained)?.with_index(index).with_freshness(view.freshness);
+    Ok(answer.into_response())
+}
+
+/// A source with intentions about this destination whose name differs from the asked one in letter case alone: sources are told apart by it.
+fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<String> {
+    let sources = state.intentions().matching_destination(destination).filter_map(|row| match &row.source {
+        Party::Service(name) => Some(name.as_str()),
+        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => None,
+    });
+    let mut similar = sources.filter(|name| *name != source.as_str() && name.eq_ignore_ascii_case(source.as_str()));
+    similar.next().map(str::to_owned)
+}
+
+/// The request of `path`, `method` and each `header`; none without a path.
+fn request(call: &Call) -> Result<Option<Request>, HttpError> {
+    let headers: Vec<&str> = call.parameters.texts("header").collect();
+    let Some(path) = call.parameters.text("path") else {
+        let is_alone = call.parameters.text("method").is_none() && headers.is_empty();
+        return if is_alone {
+            Ok(None)
+        } else {
+            Err(bad("`method` and `header` are of a request, which needs a `path`"))
+        };
+    };
+    if headers.len() > HEADERS_MAX {
+        return Err(HttpError::BadRequest(format!("{} headers, at most {HEADERS_MAX} are looked at", headers.len())));
+    }
+    // The name of a pseudo-header, such as `:authority`, starts with a colon.
+    let separator = |header: &str| header.match_indices(':').map(|(index, _)| index).find(|index| *index > 0);
+    let pairs = headers.iter().map(|header| separator(header).map(|index| (&header[..index], &header[index + 1..])));
+    let pairs: Option<Vec<(&str, &str)>> = pairs.collect();
+    let pairs = pairs.ok_or_else(|| bad("a `header` is written as `Name: value`"))?;
+    let method = call.parameters.text("method").unwrap_or("GET");
+    Ok(Some(Request::new(method, path, pairs, VerifiedClaims::new())))
+}
+
+/// `GET /v1/connect/intentions/exact`
+pub(crate) async fn read_exact(call: Call) -> Result<Response, HttpError> {
+    let (source, destination) = pair(&call)?;
+    let read = |view: &View| {
+        let found = view.state().intentions().between(&destination, &source);
+        // Who may see neither end is not told whether there is one.
+        expect_either_end(view, &source, &destination)?;
+        found.map(|row| IntentionEntry::of(row)).ok_or(HttpError::IntentionNotFound)
+    };
+    call.read(WatchKey::entry_of(&destination), read).await
+}
+
+/// `GET /v1/connect/intentions/<uuid>`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    let found = |view: &View| {
+        let row = view.state().intentions().of_legacy_id(id).cloned();
+        // Who may see neither end is not told whether there is one.
+        let row = row.filter(|row| expect_either_end(view, &row.source, &row.destination).is_ok());
+        let is_covered = |end: &Party| call.parameters.covers_namespace(end.namespace());
+        let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
+        row.ok_or(HttpError::IntentionNotFound)
+    };
+    let destination = found(&call.view().await?)?.destination.clone();
+    call.read(WatchKey::entry_of(&destination), |view| Ok(IntentionEntry::of(&*found(view)?))).await
+}
+
+/// Consul's: the right to read either end is enough.
+fn expect_either_end(view: &View, source: &Party, destination: &Party) -> Result<(), HttpError> {
+    let of_source = view.caller.expect(Need::IntentionRead(source), view.state());
+    of_source.or_else(|_| view.caller.expect(Need::IntentionRead(destination), view.state()))
+}
+
+/// The source and the destination that the query names.
+pub(crate) fn pair(call: &Call) -> Result<(Party, Party), HttpError> {
+    let namespace = call.namespace()?;
+    let read = |name: &'static str| party(name, required(call, name)?, &namespace);
+    Ok((source("source", required(call, "source")?, &namespace)?, read("destination")?))
+}
+
+/// The id that the path names.
+pub(crate) fn id(call: &Call) -> Result<Uuid, HttpError> {
+    parse_uuid(call.text()).ok_or_else(|| not_uuid("intention's ID"))
+}
+
+fn required<'a>(call: &'a Call, name: &str) -> Result<&'a str, HttpError> {
+    let text = call.parameters.text(name);
+    text.ok_or_else(|| HttpError::BadRequest(format!("required query parameter '{name}' not set")))
+}
+
+/// One source, of which is asked what it reaches: no wildcard.
+fn single_source(what: &str, text: &str, namespace: &Name) -> Result<Party, HttpError> {
+    let party = source(what, text, namespace)?;
+    // Consul's words for a wildcard.
+    if party.is_wildcard() { service(what, text, namespace).map(Party::Service) } else { Ok(party) }
+}
+
+fn required_source(call: &Call) -> Result<Party, HttpError> {
+    match single_source("source", required(call, "source")?, &call.namespace()?)? {
+        Party::Foreign(id) if *id.trust_domain() == call.edge.context.identity.trust_domain => {
+            Err(HttpError::BadRequest(format!("source is invalid: {OWN_FULL_ID}")))
+        }
+        party => Ok(party),
+    }
+}
+
+fn required_service(call: &Call, name: &str) -> Result<Name, HttpError> {
+    service(name, required(call, name)?, &call.namespace()?)
+}
+
+fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> {
+    service_of_path(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
+}
+
+fn bad(text: &str) -> HttpError {
+    HttpError::BadRequest(text.into())
+}

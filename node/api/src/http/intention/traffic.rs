@@ -1,0 +1,99 @@
+//! Who talks to whom, and what decides on it today.
+
+use std::sync::Arc;
+
+use axum::response::Response;
+use carrack_authority::{
+    State, WatchKey,
+    intention::{ClientId, Decider, DefaultPolicy, decide},
+    spiffe::TrustDomain,
+    traffic::Flow,
+};
+use serde::Serialize;
+
+use super::authorize::roots_of_partner;
+use crate::http::{
+    error::HttpError,
+    request::context::{Call, View},
+};
+
+/// One client and one service.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Edge {
+    /// The client's name if it is one of our services, otherwise its full SPIFFE ID.
+    source: String,
+    destination: String,
+    #[serde(rename = "SourceID")]
+    source_id: String,
+    allowed: u64,
+    denied: u64,
+    /// The last decision.
+    last_allowed: bool,
+    last_decider: String,
+    first_seen: String,
+    last_seen: String,
+    /// What would be decided now, without a look at a request.
+    allowed_now: bool,
+    /// Whether no intention is about both.
+    by_default: bool,
+}
+
+impl Edge {
+    fn of(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> Self {
+        let seen = &flow.seen;
+        let client = ClientId::new(seen.source.clone(), ours);
+        // No intention can admit a client whose trust domain has no trusted root.
+        let is_trusted =
+            matches!(client, ClientId::Local(_)) || !roots_of_partner(state, &seen.source.trust_domain).is_empty();
+        let source = client.source().filter(|_| is_trusted);
+        let decided = source.as_ref().map(|source| {
+            let rows: Vec<_> = state.intentions().about(source, &seen.destination).collect();
+            let decision = decide(rows.iter().map(|row| &***row), source, &seen.destination, None, default);
+            (decision.is_allowed, matches!(decision.decider, Decider::Default(_)))
+        });
+        let (allowed_now, by_default) = decided.unwrap_or((false, false));
+        Self {
+            source: client.service().map_or_else(|| client.to_string(), ToString::to_string),
+            destination: seen.destination.to_string(),
+            source_id: seen.source.to_string(),
+            allowed: seen.allowed,
+            denied: seen.denied,
+            last_allowed: seen.is_allowed,
+            last_decider: seen.decider.clone(),
+            first_seen: flow.first_at.to_string(),
+            last_seen: flow.last_at.to_string(),
+            allowed_now,
+            by_default,
+        }
+    }
+}
+
+/// The fields of a row, by which `?filter=` chooses.
+pub(crate) const ROWS: &[&str] = &[
+    "Source",
+    "Destination",
+    "SourceID",
+    "Allowed",
+    "Denied",
+    "LastAllowed",
+    "LastDecider",
+    "FirstSeen",
+    "LastSeen",
+    "AllowedNow",
+    "ByDefault",
+];
+
+/// `GET /v1/carrack/edges`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let (default, ours) = (call.edge.context.default_policy, &call.edge.context.identity.trust_domain);
+    let read = |view: &View| {
+        // Traffic of a deleted namespace must not turn into suggested intentions.
+        let all = view.state().flows().all().filter(|flow| {
+            flow.seen.namespaces(ours).all(|name| view.state().has_namespace(name))
+                && flow.seen.namespaces(ours).any(|name| call.parameters.covers_namespace(name))
+        });
+        Ok(all.map(|flow: &Arc<Flow>| Edge::of(flow, view.state(), ours, default)).collect::<Vec<_>>())
+    };
+    call.read(WatchKey::Flows, read).await
+}

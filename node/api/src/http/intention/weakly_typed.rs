@@ -1,0 +1,102 @@
+//! Values within intentions and config entries in the type of their field, where a client has written another that says the same: Consul
+//! reads them so (mapstructure's `WeaklyTypedInput`). What says something else stays as it is, and is refused by the field's type.
+
+use serde_json::{Map, Value};
+
+/// The fields that are true or false.
+const TRUTHS: [&str; 3] = ["Present", "Invert", "IgnoreCase"];
+/// The fields that are numbers.
+const NUMBERS: [&str; 4] = ["Precedence", "CreateIndex", "ModifyIndex", "Hash"];
+/// The fields that are lists of objects.
+const LISTS: [&str; 5] = ["Sources", "Permissions", "Header", "Providers", "VerifyClaims"];
+/// The fields that are lists of texts.
+const TEXT_LISTS: [&str; 2] = ["Methods", "Path"];
+/// The fields that are one object.
+const OBJECTS: [&str; 2] = ["HTTP", "JWT"];
+/// Fields whose own fields have the names that a client gives them, and are texts.
+pub(crate) const FREE: [&str; 2] = ["Meta", "LegacyMeta"];
+
+/// The value of the field that is known by this name.
+pub(crate) fn fitted(field: &str, value: Value) -> Value {
+    let is_of = |names: &[&str]| names.contains(&field);
+    match value {
+        value if is_of(&TRUTHS) => truth(value),
+        Value::String(text) if is_of(&NUMBERS) => text.parse::<u64>().map_or(Value::String(text), Value::from),
+        value @ Value::Object(_) if is_of(&LISTS) => Value::Array(vec![value]),
+        Value::Array(values) if is_of(&TEXT_LISTS) => values.into_iter().map(text).collect(),
+        value if is_of(&TEXT_LISTS) && !value.is_object() => Value::Array(vec![text(value)]),
+        Value::Array(mut values) if is_of(&OBJECTS) && values.len() == 1 => values.remove(0),
+        value if is_of(&FREE) => free(value),
+        value if is_of(&LISTS) || is_of(&OBJECTS) || is_of(&NUMBERS) || is_of(&TEXT_LISTS) => value,
+        value => text(value),
+    }
+}
+
+/// A value that is true or false, in the forms that Go reads.
+fn truth(value: Value) -> Value {
+    match &value {
+        Value::Number(number) => Value::Bool(number.as_f64() != Some(0.0)),
+        Value::String(text) => match text.as_str() {
+            "1" | "t" | "T" | "true" | "TRUE" | "True" => Value::Bool(true),
+            "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Value::Bool(false),
+            _ => value,
+        },
+        _ => value,
+    }
+}
+
+/// A number or a truth as text; Go's decoder writes truths as digits.
+fn text(value: Value) -> Value {
+    match value {
+        Value::Number(number) => Value::String(number.to_string()),
+        Value::Bool(flag) => Value::String(u8::from(flag).to_string()),
+        other => other,
+    }
+}
+
+/// An object of texts. HCL's blocks come as a list of objects.
+fn free(value: Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let texts = fields.into_iter().filter(|(_, value)| !value.is_null());
+            Value::Object(texts.map(|(name, value)| (name, text(value))).collect())
+        }
+        Value::Array(values) if values.iter().all(Value::is_object) => {
+            let fields = values.into_iter().filter_map(|value| match value {
+                Value::Object(fields) => Some(fields),
+                _ => None,
+            });
+            free(Value::Object(fields.flatten().collect::<Map<_, _>>()))
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_value_takes_the_type_of_its_field_if_it_says_the_same() {
+        for (field, written, read) in [
+            ("Meta", json!({ "a": 1, "b": true, "c": "d", "e": null }), json!({ "a": "1", "b": "1", "c": "d" })),
+            ("Meta", json!([{ "a": 1.5 }, { "b": "c" }]), json!({ "a": "1.5", "b": "c" })),
+            ("Meta", json!({ "a": ["b"] }), json!({ "a": ["b"] })),
+            ("Present", json!("true"), json!(true)),
+            ("Invert", json!(0), json!(false)),
+            ("Invert", json!("maybe"), json!("maybe")),
+            ("Precedence", json!("9"), json!(9)),
+            ("Sources", json!({ "Name": "a" }), json!([{ "Name": "a" }])),
+            ("Sources", json!("a"), json!("a")),
+            ("HTTP", json!([{ "PathExact": "/" }]), json!({ "PathExact": "/" })),
+            ("Methods", json!("GET"), json!(["GET"])),
+            ("Path", json!(["a", 1]), json!(["a", "1"])),
+            ("Exact", json!(7), json!("7")),
+            ("Name", json!(["a"]), json!(["a"])),
+        ] {
+            assert_eq!(fitted(field, written.clone()), read, "{field}: {written}");
+        }
+    }
+}

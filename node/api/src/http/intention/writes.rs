@@ -1,0 +1,200 @@
+//! Intentions are written, each by itself. In a secondary the primary does it: its refusal here has the request passed on.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, Rejection, State,
+    id::Revision,
+    intention::{Intention, Party},
+    spiffe::Name,
+};
+use serde::Serialize;
+
+use super::{
+    json::entry_meta,
+    reads::{id, pair},
+    request_body::IntentionDraft,
+};
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        uuids::random_uuid,
+    },
+};
+
+/// What a secondary cannot write.
+const AN_INTENTION: &str = "an intention";
+
+#[derive(Serialize)]
+struct Made {
+    #[serde(rename = "ID")]
+    id: String,
+}
+
+/// `PUT /v1/connect/intentions/exact`
+pub(crate) async fn put_exact(call: Call) -> Result<Response, HttpError> {
+    let (source, destination) = pair(&call)?;
+    // Whose intention it is, the query says, whatever names the body has: as with Consul.
+    let mut draft = IntentionDraft::read(&call.body)?;
+    if !draft.meta.is_empty() {
+        let text = "Meta must not be specified: it is that of the destination's config entry (PUT /v1/config)";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    draft.row.of(&source);
+    let verified = draft.verify(destination.as_str(), &draft.meta)?;
+    let (view, destination) = writable(&call, &destination).await?;
+    let former = view.state().intentions().exact(&destination, &source);
+    // One that Consul's deprecated API made is one like the others from now on.
+    let meta = former.filter(|former| former.legacy_id.is_none()).map(|former| former.meta.clone());
+    let meta = meta.unwrap_or_else(|| entry_meta(view.state(), &destination));
+    let expected = former.map_or_else(Revision::default, |former| former.modified);
+    put(&call, expected, Intention { meta, destination, ..verified }).await?;
+    call.yes()
+}
+
+/// `DELETE /v1/connect/intentions/exact`
+pub(crate) async fn delete_exact(call: Call) -> Result<Response, HttpError> {
+    let (source, destination) = pair(&call)?;
+    let (_, destination) = writable(&call, &destination).await?;
+    call.propose(Command::DeleteIntention { destination, source }).await?;
+    call.yes()
+}
+
+/// `POST /v1/connect/intentions`
+pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+    let mut draft = IntentionDraft::read(&call.body)?;
+    if draft.id.is_some() {
+        return Err(HttpError::BadRequest("ID must be empty when creating a new intention".into()));
+    }
+    let id = random_uuid(&call);
+    draft.row.legacy_id = Some(id);
+    draft.lie_in(&call.namespace()?);
+    let mut verified = verified_with_meta(&mut draft, None)?;
+    let (view, destination) = writable(&call, &verified.destination).await?;
+    verified.destination = destination;
+    refuse_duplicate(view.state(), &verified)?;
+    let (source, destination) = (verified.source.clone(), verified.destination.clone());
+    put(&call, Revision::default(), verified).await.map_err(|error| match error {
+        HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
+        error => error,
+    })?;
+    Ok(call.json(&Made { id: id.to_string() })?.into_response())
+}
+
+/// `PUT /v1/connect/intentions/<uuid>`
+pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    let mut draft = IntentionDraft::read(&call.body)?;
+    if draft.id.is_some_and(|other| other != id) {
+        return Err(HttpError::BadRequest("Intention ID in URL and payload do not match".into()));
+    }
+    let view = call.committed_view().await?;
+    let former = expect_of_id(&call, &view, id)?;
+    view.state().only_in_primary(AN_INTENTION)?;
+    draft.check_same(&former.source, &former.destination)?;
+    draft.row.legacy_id = Some(id);
+    let verified = verified_with_meta(&mut draft, Some(former))?;
+    put(&call, former.modified, verified).await?;
+    Ok(call.json(&Made { id: id.to_string() })?.into_response())
+}
+
+/// `DELETE /v1/connect/intentions/<uuid>`
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    let view = call.committed_view().await?;
+    let Intention { destination, source, .. } = expect_of_id(&call, &view, id)?.clone();
+    call.propose(Command::DeleteIntention { destination, source }).await?;
+    call.yes()
+}
+
+/// The committed state, and the name that this destination has there, if the caller may write its intentions and this is where they are
+/// written. It may be there in another letter case: the right to its intentions has none.
+pub(crate) async fn writable(call: &Call, destination: &Party) -> Result<(View, Party), HttpError> {
+    let view = call.committed_view().await?;
+    view.caller.expect(Need::IntentionWrite(destination), view.state())?;
+    view.state().only_in_primary(AN_INTENTION)?;
+    let known = view.state().intentions().name_of(destination);
+    Ok((view, known))
+}
+
+/// Reports a missing namespace as a bad request. Commands that write intentions return `Rejection::NotFound` only for a namespace.
+pub(crate) fn of_namespace(error: HttpError) -> HttpError {
+    match error {
+        HttpError::Rejected(Rejection::NotFound { what }) => {
+            HttpError::BadRequest(format!("{what} not found: `carrack namespace create` makes one"))
+        }
+        error => error,
+    }
+}
+
+async fn put(call: &Call, expected: Revision, intention: Intention) -> Result<(), HttpError> {
+    let put = call.propose(Command::PutIntention { expected, intention: Box::new(intention) }).await;
+    put.map(drop).map_err(of_namespace)
+}
+
+/// One that Consul's deprecated API made, with a `Meta` of its own.
+fn verified_with_meta(draft: &mut IntentionDraft, former: Option<&Intention>) -> Result<Intention, HttpError> {
+    draft.row.legacy_meta = std::mem::take(&mut draft.meta);
+    if let Some(former) = former {
+        draft.row.of(&former.source);
+        draft.destination = Some(former.destination.to_string());
+    }
+    draft.verify(draft.destination.as_deref().unwrap_or_default(), &draft.meta)
+}
+
+fn expect_of_id<'a>(call: &Call, view: &'a View, id: uuid::Uuid) -> Result<&'a Intention, HttpError> {
+    let found = view.state().intentions().of_legacy_id(id);
+    let found = found.filter(|found| call.parameters.covers_namespace(found.destination.namespace()));
+    // Who may not write it is not told whether there is one.
+    let found =
+        found.filter(|found| view.caller.expect(Need::IntentionWrite(&found.destination), view.state()).is_ok());
+    // The id is not repeated: people paste secrets where ids belong.
+    let text = "Cannot modify non-existent intention: none has this ID";
+    found.map(|found| &**found).ok_or_else(|| HttpError::NotFound(text.into()))
+}
+
+fn refuse_duplicate(state: &State, intention: &Intention) -> Result<(), HttpError> {
+    match state.intentions().exact(&intention.destination, &intention.source) {
+        Some(found) => Err(duplicate(&found.source, &found.destination)),
+        None => Ok(()),
+    }
+}
+
+fn duplicate(source: &Party, destination: &Party) -> HttpError {
+    HttpError::Conflict(format!(
+        "duplicate intention found: {source} => {destination}; change it with PUT /v1/connect/intentions/exact"
+    ))
+}
+
+impl IntentionDraft {
+    /// Names that are there already never change; a body may repeat them.
+    fn check_same(&self, source: &Party, destination: &Party) -> Result<(), HttpError> {
+        let (to, in_which) = (self.destination.as_deref(), self.destination_namespace.as_deref());
+        check_same("SourceName", &self.row.name, &self.row.namespace, source)?;
+        check_same("DestinationName", to.unwrap_or_default(), in_which.unwrap_or_default(), destination)
+    }
+
+    /// Its destination is of this namespace where it names no other.
+    fn lie_in(&mut self, namespace: &Name) {
+        let namespace = self.destination_namespace.as_deref().unwrap_or(namespace.as_str());
+        if let Some(name) = self.destination.as_mut().filter(|name| !name.contains('/')) {
+            *name = format!("{namespace}/{name}");
+        }
+    }
+}
+
+fn check_same(field: &str, text: &str, namespace: &str, known: &Party) -> Result<(), HttpError> {
+    let (namespace, name) = match text.rsplit_once('/') {
+        Some(_) if text.contains("://") => (namespace, text),
+        Some((before, name)) => (before.rsplit('/').next().unwrap_or_default(), name),
+        None => (namespace, text),
+    };
+    let is_same = |text: &str, known: &str| text.is_empty() || text == known;
+    if is_same(name, known.name()) && is_same(&namespace.to_ascii_lowercase(), known.namespace()) {
+        return Ok(());
+    }
+    Err(HttpError::BadRequest(format!(
+        "cannot modify {field} for an intention once it exists: it is `{known}`; make another intention, and delete this one"
+    )))
+}

@@ -1,0 +1,290 @@
+//! Auth methods: made, read, changed, deleted, as Consul's clients do it.
+
+use std::time::Duration;
+
+use axum::{
+    http::{HeaderValue, header},
+    response::Response,
+};
+use carrack_authority::{
+    Command, WatchKey,
+    id::Revision,
+    levels::LOGINS,
+    login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule},
+    spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
+};
+use carrack_integrations::auth::kubernetes::KUBERNETES;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{jwt, jwt::JwtMethod, kubernetes, kubernetes::SettingsDraft, quoted, unix::UNIX, verifier::Platform};
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::{Call, View},
+        json_fields::Fields,
+    },
+    span,
+};
+
+/// The type whose tokens are verified by public keys.
+const JWT: &str = "jwt";
+/// The bounds of `MaxTokenTTL`: Consul's for tokens that end.
+const TTL_MIN: Duration = Duration::from_secs(60);
+const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// An auth method as Consul's JSON has it.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct MethodEntry {
+    name: String,
+    #[serde(rename = "Type")]
+    kind: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    display_name: String,
+    description: String,
+    #[serde(rename = "MaxTokenTTL", skip_serializing_if = "Option::is_none")]
+    max_token_ttl: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token_locality: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    namespace_rules: Vec<NamespaceRuleEntry>,
+    /// Lists leave it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    config: Option<Value>,
+    create_index: u64,
+    modify_index: u64,
+    /// What is in the way of logins, if the method was written all the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NamespaceRuleEntry {
+    selector: String,
+    bind_namespace: String,
+}
+
+impl MethodEntry {
+    fn in_list(method: &AuthMethod) -> Self {
+        Self {
+            name: method.name.to_string(),
+            kind: method.kind.clone(),
+            display_name: method.display_name.clone(),
+            description: method.description.clone(),
+            max_token_ttl: method.max_token_ttl.map(span::in_full),
+            token_locality: method.is_global.then_some("global"),
+            namespace_rules: method.namespace_rules.iter().map(NamespaceRuleEntry::of).collect(),
+            config: None,
+            create_index: method.created.0,
+            modify_index: method.modified.0,
+            warning: None,
+        }
+    }
+
+    fn of(call: &Call, view: &View, method: &AuthMethod) -> Result<Self, HttpError> {
+        let config = match &*method.kind {
+            KUBERNETES => kubernetes::shown(call, view, method),
+            _ => read_config(method),
+        };
+        Ok(Self { config: Some(config?), ..Self::in_list(method) })
+    }
+}
+
+impl NamespaceRuleEntry {
+    fn of(rule: &NamespaceRule) -> Self {
+        Self { selector: rule.selector.clone(), bind_namespace: rule.namespace.clone() }
+    }
+}
+
+/// The rules of a method about namespaces, as a client asks for them.
+fn namespace_rules(list: Vec<Value>) -> Result<Vec<NamespaceRule>, HttpError> {
+    if list.len() > NAMESPACE_RULES_MAX {
+        return Err(bad(format!("it has more than {NAMESPACE_RULES_MAX} NamespaceRules")));
+    }
+    let read = |rule| {
+        let mut fields = Fields::of_value("a rule of NamespaceRules", rule)?;
+        let (selector, namespace) = (fields.text("Selector")?, fields.some_text("BindNamespace")?);
+        fields.finish()?;
+        let namespace = namespace.ok_or_else(|| bad("a rule of NamespaceRules lacks its BindNamespace".into()))?;
+        Ok(NamespaceRule { selector: selector.unwrap_or_default().trim().into(), namespace })
+    };
+    list.into_iter().map(read).collect()
+}
+
+/// Refuses rules that ask for what no login says.
+fn check_namespace_rules(method: &AuthMethod) -> Result<(), HttpError> {
+    let platform = Platform::of(method)?;
+    method.namespace_rules.iter().try_for_each(|rule| {
+        let checked = platform.check_selector(&rule.selector);
+        checked.and_then(|()| platform.check_name("BindNamespace", &rule.namespace)).map_err(bad)
+    })
+}
+
+/// The settings of a method, as they were written.
+pub(super) fn read_config(method: &AuthMethod) -> Result<Value, HttpError> {
+    let config = serde_json::from_str(&method.config);
+    config.map_err(|error| HttpError::Internal(format!("the settings of auth method `{}`: {error}", method.name)))
+}
+
+/// `GET /v1/acl/auth-methods`
+pub(in crate::http) async fn list(call: Call) -> Result<Response, HttpError> {
+    let list = |view: &View| Ok(view.state().logins().methods().map(|it| MethodEntry::in_list(it)).collect::<Vec<_>>());
+    call.read(WatchKey::Policies, list).await
+}
+
+/// `GET /v1/acl/auth-method/<name>`
+pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
+    let name = call.name("auth method")?;
+    let read = |view: &View| {
+        let method = view.state().logins().method(&name);
+        let method =
+            method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
+        MethodEntry::of(&call, view, method)
+    };
+    Ok(not_kept(call.read(WatchKey::Policies, read).await?))
+}
+
+/// `PUT /v1/acl/auth-method`: makes it, or changes the one of this name.
+pub(in crate::http) async fn put(call: Call) -> Result<Response, HttpError> {
+    let draft = MethodDraft::read(&call.body, None)?;
+    write(&call, draft).await
+}
+
+/// `PUT /v1/acl/auth-method/<name>`
+pub(in crate::http) async fn update(call: Call) -> Result<Response, HttpError> {
+    let name = call.name("auth method")?;
+    let draft = MethodDraft::read(&call.body, Some(&name))?;
+    let view = call.committed_view().await?;
+    if view.state().logins().method(&name).is_none() {
+        return Err(HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")));
+    }
+    write(&call, draft).await
+}
+
+/// `DELETE /v1/acl/auth-method/<name>`
+pub(in crate::http) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let name = call.name("auth method")?;
+    // Before the level is raised there is none.
+    if call.committed_view().await?.state().supports(LOGINS) {
+        call.propose(Command::DeleteAuthMethod { name }).await?;
+    }
+    call.yes()
+}
+
+/// The answer may hold the token of a reviewer: no cache on the way keeps it.
+fn not_kept(mut response: Response) -> Response {
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+async fn write(call: &Call, draft: MethodDraft) -> Result<Response, HttpError> {
+    let view = call.committed_view().await?;
+    view.state().require(LOGINS)?;
+    let MethodDraft { mut method, kubernetes } = draft;
+    let warning = match kubernetes {
+        Some(settings) => settings.settle(call, view.state(), &mut method).await?,
+        None => jwt::warnings::on_write(&method),
+    };
+    check_namespace_rules(&method)?;
+    let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
+    let name = method.name.clone();
+    let proposed = call.propose(Command::PutAuthMethod { expected, method: Box::new(method) }).await?;
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let written = applied.state.logins().method(&name);
+    let written =
+        written.ok_or_else(|| HttpError::OutcomeUnknown("it was deleted meanwhile, or is late here".into()))?;
+    let mut warnings =
+        if written.kind == KUBERNETES { kubernetes::warnings(call, &applied.state, written)? } else { Vec::new() };
+    // Last, because it may end with a manifest to apply.
+    warnings.extend(warning);
+    let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
+    let entry = MethodEntry { warning, ..MethodEntry::of(call, &view, written)? };
+    Ok(not_kept(call.json(&entry)?.into_response()))
+}
+
+fn bad(text: String) -> HttpError {
+    HttpError::BadRequest(format!("Invalid Auth Method: {text}"))
+}
+
+/// A method as a client asks for it.
+struct MethodDraft {
+    method: AuthMethod,
+    /// The settings of one that asks Kubernetes; they are not in the method yet.
+    kubernetes: Option<SettingsDraft>,
+}
+
+impl MethodDraft {
+    /// `of` is the name in the path.
+    fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the auth method", body)?;
+        let (name, kind) = (fields.some_text("Name")?, fields.some_text("Type")?);
+        let (display_name, description) = (fields.text("DisplayName")?, fields.text("Description")?);
+        let (max_token_ttl, locality) = (fields.span("MaxTokenTTL")?, fields.some_text("TokenLocality")?);
+        let config = fields.value("Config");
+        let namespace_rules = namespace_rules(fields.list("NamespaceRules")?)?;
+        for name in ["Namespace", "Partition"] {
+            fields.refuse_unless_empty(name)?;
+        }
+        fields.ignore(&["CreateIndex", "ModifyIndex", "Warning"]);
+        fields.finish()?;
+        let (name, kind) = (name_of(name.as_deref(), of)?, known_kind(kind)?);
+        let method = AuthMethod {
+            name,
+            namespace_rules,
+            config: if kind == KUBERNETES { String::new() } else { config.to_string() },
+            kind,
+            display_name: display_name.unwrap_or_default(),
+            description: description.unwrap_or_default(),
+            max_token_ttl,
+            is_global: match locality.as_deref() {
+                None | Some("local") => false,
+                Some("global") => true,
+                Some(other) => {
+                    return Err(bad(format!("TokenLocality must be `local` or `global`, not {}", quoted(other))));
+                }
+            },
+            created: Revision::default(),
+            modified: Revision::default(),
+        };
+        if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
+            let text =
+                "MaxTokenTTL must be from 1m to 24h; without it a login lasts as long as its workload renews its leaf";
+            return Err(bad(text.into()));
+        }
+        let kubernetes = match &*method.kind {
+            KUBERNETES => Some(SettingsDraft::read(config)?),
+            UNIX => {
+                Fields::of_value("the Config of an auth method of the type unix", config)?.finish().map(|()| None)?
+            }
+            _ => JwtMethod::check(config).map(|()| None)?,
+        };
+        Ok(Self { method, kubernetes })
+    }
+}
+
+fn name_of(given: Option<&str>, of: Option<&Name>) -> Result<Name, HttpError> {
+    let given =
+        given.map(|name| Name::parse("auth method", name).map_err(|error| bad(error.to_string()))).transpose()?;
+    match (given, of) {
+        (Some(name), Some(of)) if name != *of => {
+            Err(HttpError::BadRequest("Auth Method name in URL and payload do not match".into()))
+        }
+        (Some(name), _) => Ok(name),
+        (None, Some(of)) => Ok(of.clone()),
+        (None, None) => Err(bad("it lacks its Name".into())),
+    }
+}
+
+fn known_kind(kind: Option<String>) -> Result<String, HttpError> {
+    match kind.as_deref() {
+        Some(kind @ (JWT | KUBERNETES | UNIX)) => Ok(kind.into()),
+        Some(kind @ ("oidc" | "aws-iam")) => Err(HttpError::NotImplemented(format!(
+            "auth methods of the Type `{kind}` are not offered here: `kubernetes` asks a cluster, and `jwt` verifies what platforms sign for their workloads, by their public keys"
+        ))),
+        Some(kind) => Err(bad(format!("the Type {} is not known; `kubernetes`, `jwt` and `unix` are", quoted(kind)))),
+        None => Err(bad("it lacks its Type: `kubernetes`, `jwt` or `unix`".into())),
+    }
+}

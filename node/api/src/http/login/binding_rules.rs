@@ -1,0 +1,246 @@
+//! Binding rules: made, read, changed, deleted, as Consul's clients do it.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State, WatchKey,
+    acl::namespace::split,
+    id::Revision,
+    levels::LOGINS,
+    login::{BindKind, BindingRule},
+    spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
+};
+use carrack_integrations::auth::kubernetes::KUBERNETES;
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::{quoted, unix, unix::UNIX, verifier::Platform};
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::{Call, View},
+        json_fields::Fields,
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+    },
+};
+
+/// The names of what a rule can bind to.
+const KINDS: [(&str, BindKind); 4] =
+    [("service", BindKind::Service), ("node", BindKind::Node), ("role", BindKind::Role), ("policy", BindKind::Policy)];
+
+const NAMESPACE: &str = "serviceaccount.namespace";
+/// Consul says nothing of it, and whoever may make a namespace there can be any service.
+const EVERY_NAMESPACE: &str = "it chooses service accounts of every namespace alike: whoever may make one in any of them gets what the rule gives, unless its Selector asks for serviceaccount.namespace";
+
+/// A binding rule as Consul's JSON has it.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct RuleEntry {
+    #[serde(rename = "ID")]
+    id: String,
+    description: String,
+    auth_method: String,
+    selector: String,
+    bind_type: &'static str,
+    bind_name: String,
+    create_index: u64,
+    modify_index: u64,
+    /// What else the rule does than its writer may think.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+impl RuleEntry {
+    fn of(rule: &BindingRule) -> Self {
+        let kind = KINDS.iter().find(|(_, kind)| *kind == rule.kind);
+        Self {
+            id: rule.id.to_string(),
+            description: rule.description.clone(),
+            auth_method: rule.method.to_string(),
+            selector: rule.selector.clone(),
+            bind_type: kind.map(|(name, _)| *name).unwrap_or_default(),
+            bind_name: rule.name.clone(),
+            create_index: rule.created.0,
+            modify_index: rule.modified.0,
+            warning: None,
+        }
+    }
+}
+
+/// `GET /v1/acl/binding-rules`
+pub(in crate::http) async fn list(call: Call) -> Result<Response, HttpError> {
+    let method = call.parameters.text("authmethod");
+    let list = |view: &View| {
+        let rules = view.state().logins().rules();
+        let rules = rules.filter(|rule| method.is_none_or(|method| rule.method.as_str() == method));
+        Ok(rules.map(|rule| RuleEntry::of(rule)).collect::<Vec<_>>())
+    };
+    call.read(WatchKey::Policies, list).await
+}
+
+/// `GET /v1/acl/binding-rule/<id>`
+pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    call.read(WatchKey::Policies, |view| Ok(RuleEntry::of(found(view.state(), id)?))).await
+}
+
+/// `PUT /v1/acl/binding-rule`
+pub(in crate::http) async fn create(call: Call) -> Result<Response, HttpError> {
+    let draft = RuleDraft::read(&call.body)?;
+    if draft.id.is_some() {
+        return Err(HttpError::BadRequest("Cannot specify the ID when creating a new binding rule".into()));
+    }
+    let id = random_uuid(&call);
+    write(&call, Revision::default(), id, draft).await
+}
+
+/// `PUT /v1/acl/binding-rule/<id>`
+pub(in crate::http) async fn update(call: Call) -> Result<Response, HttpError> {
+    let (id, draft) = (id(&call)?, RuleDraft::read(&call.body)?);
+    if draft.id.is_some_and(|other| other != id) {
+        return Err(HttpError::BadRequest("BindingRule ID in URL and payload do not match".into()));
+    }
+    let view = call.committed_view().await?;
+    let former = found(view.state(), id)?;
+    if draft.method.as_ref().is_some_and(|method| *method != former.method) {
+        return Err(HttpError::BadRequest("Invalid Binding Rule: the AuthMethod field of a rule never changes".into()));
+    }
+    let draft = RuleDraft { method: Some(former.method.clone()), ..draft };
+    write(&call, former.modified, id, draft).await
+}
+
+/// `DELETE /v1/acl/binding-rule/<id>`
+pub(in crate::http) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let id = id(&call)?;
+    // Before the level is raised there is none.
+    if call.committed_view().await?.state().supports(LOGINS) {
+        call.propose(Command::DeleteBindingRule { id }).await?;
+    }
+    call.yes()
+}
+
+async fn write(call: &Call, expected: Revision, id: Uuid, draft: RuleDraft) -> Result<Response, HttpError> {
+    let view = call.committed_view().await?;
+    view.state().require(LOGINS)?;
+    if let Some(name) = &draft.method {
+        unix::make_built_in(call, view.state(), name).await?;
+    }
+    let view = call.committed_view().await?;
+    let rule = draft.into_rule(view.state(), id)?;
+    let method = view.state().logins().method(&rule.method);
+    let asks = [&rule.selector, &rule.name].iter().any(|text| text.contains(NAMESPACE));
+    let every = method.filter(|method| method.kind == KUBERNETES && !asks).map(|_| EVERY_NAMESPACE.to_owned());
+    let deleted = rule.namespace().filter(|name| view.state().is_namespace_deleted(name)).map(|name| {
+        format!("the namespace `{name}` is deleted: the rule grants nothing now, and will apply to a new namespace with that name")
+    });
+    let warnings: Vec<String> = every.into_iter().chain(deleted).chain(elsewhere(&rule, view.state())).collect();
+    let warning = (!warnings.is_empty()).then(|| warnings.join("; and "));
+    let proposed = call.propose(Command::PutBindingRule { expected, rule: Box::new(rule) }).await?;
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let written = applied.state.logins().rule(&id);
+    let written =
+        written.ok_or_else(|| HttpError::OutcomeUnknown("it was deleted meanwhile, or is late here".into()))?;
+    Ok(call.json(&RuleEntry { warning, ..RuleEntry::of(written) })?.into_response())
+}
+
+/// What happens to a login that this rule and one of another namespace both choose, if there is such a rule.
+fn elsewhere(rule: &BindingRule, state: &State) -> Option<String> {
+    let own = split(&rule.name).0;
+    let mut others = state.logins().rules().filter(|other| other.method == rule.method && other.id != rule.id);
+    let other = others.find(|other| split(&other.name).0 != own)?;
+    let (theirs, name) = (split(&other.name).0, quoted(&other.name));
+    Some(format!(
+        "it gives something in the namespace `{own}`, and the rule {} gives {name} in `{theirs}`: a token lies in one namespace, so whoever both \
+         choose logs in no more. Let their Selectors choose different logins{}",
+        other.id,
+        if rule.method.as_str() == UNIX { ", by unix.user or unix.path" } else { "" }
+    ))
+}
+
+fn id(call: &Call) -> Result<Uuid, HttpError> {
+    parse_uuid(call.text()).ok_or_else(|| not_uuid("binding rule's ID"))
+}
+
+fn found(state: &State, id: Uuid) -> Result<&BindingRule, HttpError> {
+    let rule = state.logins().rule(&id).map(|rule| &**rule);
+    rule.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no binding rule has this ID")))
+}
+
+fn bad(text: impl std::fmt::Display) -> HttpError {
+    HttpError::BadRequest(format!("Invalid Binding Rule: {text}"))
+}
+
+/// A rule as a client asks for it.
+struct RuleDraft {
+    id: Option<Uuid>,
+    description: String,
+    method: Option<Name>,
+    selector: String,
+    kind: BindKind,
+    name: String,
+}
+
+impl RuleDraft {
+    fn read(body: &[u8]) -> Result<Self, HttpError> {
+        let mut fields = Fields::of_body("the binding rule", body)?;
+        let id = fields.some_text("ID")?;
+        let method = fields.some_text("AuthMethod")?;
+        let (kind, name) = (fields.some_text("BindType")?, fields.some_text("BindName")?);
+        let mut variables = Fields::of_value("BindVars", fields.value("BindVars"))?;
+        let variable = variables.some_text("Name")?;
+        variables.finish()?;
+        let (description, selector) = (fields.text("Description")?, fields.text("Selector")?);
+        for name in ["Namespace", "Partition"] {
+            fields.refuse_unless_empty(name)?;
+        }
+        fields.ignore(&["CreateIndex", "ModifyIndex", "Warning"]);
+        fields.finish()?;
+        let name = name.ok_or_else(|| bad("no BindName is set"))?;
+        // The built-in templates say what the types say.
+        let (kind, name) = match (kind.as_deref(), name.as_str(), variable) {
+            (Some("templated-policy"), "builtin/service", Some(name)) => (BindKind::Service, name),
+            (Some("templated-policy"), "builtin/node", Some(name)) => (BindKind::Node, name),
+            (Some("templated-policy"), ..) => {
+                let text = "of the BindType `templated-policy`, the BindNames `builtin/service` and `builtin/node` with Name in BindVars are offered here";
+                return Err(HttpError::NotImplemented(text.into()));
+            }
+            (kind, _, None) => {
+                let kind = kind.unwrap_or_default();
+                let known = KINDS.iter().find(|(name, _)| *name == kind);
+                let text = || format!("unknown BindType {}; known are service, node, role and policy", quoted(kind));
+                (known.ok_or_else(|| bad(text()))?.1, name)
+            }
+            (_, _, Some(_)) => return Err(bad("BindVars are for the BindType `templated-policy`")),
+        };
+        Ok(Self {
+            id: id.map(|id| parse_uuid(&id).ok_or_else(|| not_uuid("binding rule's ID"))).transpose()?,
+            description: description.unwrap_or_default(),
+            method: method.map(|name| Name::parse("auth method", &name).map_err(bad)).transpose()?,
+            selector: selector.unwrap_or_default(),
+            kind,
+            name,
+        })
+    }
+
+    /// The rule, if its method can say what it asks for.
+    fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, HttpError> {
+        let name = self.method.ok_or_else(|| bad("no AuthMethod is set"))?;
+        let method = state.logins().method(&name);
+        let method =
+            method.ok_or_else(|| bad(format!("cannot find auth method with name {}", quoted(name.as_str()))))?;
+        let platform = Platform::of(method)?;
+        platform.check_selector(&self.selector).map_err(bad)?;
+        platform.check_name("BindName", &self.name).map_err(bad)?;
+        Ok(BindingRule {
+            id,
+            description: self.description,
+            method: name,
+            selector: self.selector.trim().into(),
+            kind: self.kind,
+            name: self.name,
+            created: Revision::default(),
+            modified: Revision::default(),
+        })
+    }
+}

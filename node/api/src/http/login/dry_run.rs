@@ -1,0 +1,211 @@
+//! What binding rules would give to a login, and why one gives nothing.
+
+use std::fmt::Write as _;
+
+use axum::response::Response;
+use carrack_authority::{login::AuthMethod, redacted::Given, stable_text::BINDING_RULE_TEST};
+use carrack_base::log;
+use serde::Serialize;
+use serde_json::{Map, Value};
+use uuid::Uuid;
+
+use super::{
+    super::{
+        error::HttpError,
+        request::{
+            context::{Call, View},
+            json_fields::Fields,
+        },
+    },
+    Shown,
+    binding::{Granted, grant},
+    method_of, named_method,
+    verifier::{Platform, Proof},
+};
+
+/// The list whose elements are attributes of one name.
+const LIST: &str = "list.";
+const NO_MATCH: &str = "its selector does not choose this login";
+
+/// What one binding rule gives to a login.
+pub(super) struct Tried {
+    rule: Uuid,
+    pub(super) granted: Option<Granted>,
+    why_not: Option<String>,
+}
+
+impl Tried {
+    /// Why no rule was evaluated: the login's namespace could not be determined.
+    pub(super) fn namespace_error(&self) -> Option<&str> {
+        self.why_not.as_deref().filter(|_| self.rule.is_nil())
+    }
+}
+
+pub(super) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Value) -> Vec<Tried> {
+    let datacenter = &call.edge.context.identity.datacenter;
+    let namespace =
+        Platform::of(method).map(|platform| platform.namespace(method, fields, view.state(), &call.edge.selectors));
+    let namespace = match namespace {
+        Ok(Ok(namespace)) => namespace,
+        Ok(Err(why)) => return vec![Tried { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
+        Err(error) => return vec![Tried { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }],
+    };
+    let rules = view.state().logins().rules_of(&method.name);
+    let tried =
+        rules.map(|rule| match grant(rule, fields, view.state(), &call.edge.selectors, [datacenter, &namespace]) {
+            Ok(Some(granted)) => Tried { rule: rule.id, granted: Some(granted), why_not: None },
+            Ok(None) => Tried { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
+            Err(why) => {
+                log::warn!(rule = %rule.id, why, "a binding rule chooses a login and gives it nothing");
+                Tried { rule: rule.id, granted: None, why_not: Some(why) }
+            }
+        });
+    tried.collect()
+}
+
+/// The refusal of a login that no rule gives anything: who was proven, and the command that shows why.
+pub(super) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried]) -> HttpError {
+    let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| in_shell(attribute)).collect();
+    let who = match &proof.account {
+        Some(account) => format!("{account}, which is proven"),
+        None if attributes.is_empty() => "who has proven nothing that a rule could ask for".into(),
+        None => format!("who has proven {}", attributes.join(" ")),
+    };
+    let mut command = format!("{BINDING_RULE_TEST} --method {}", method.name);
+    if !attributes.is_empty() {
+        command.push_str(" --attributes");
+    }
+    for attribute in &attributes {
+        // Writing to a string cannot fail.
+        let _ = write!(command, " {attribute}");
+    }
+    let note = proof.note.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
+    let failure = tried.iter().find_map(|tried| tried.why_not.as_deref().filter(|why| *why != NO_MATCH));
+    let failure = failure.map(|why| format!("; one rule failed because {why}")).unwrap_or_default();
+    let text = format!(
+        "no binding rule of the auth method `{}` gives anything to {who}: `{command}` shows why{failure}{note}",
+        method.name
+    );
+    HttpError::NoBindingRule(text)
+}
+
+/// What was proven, as `--attributes` takes it.
+fn attributes(fields: &Value) -> Vec<String> {
+    let mut found = Vec::new();
+    for (group, values) in fields.as_object().into_iter().flatten() {
+        for (name, value) in values.as_object().into_iter().flatten() {
+            let texts = value.as_array().map_or_else(|| vec![value], |list| list.iter().collect());
+            let texts = texts.into_iter().filter_map(Value::as_str).filter(|text| !text.is_empty());
+            found.extend(texts.map(|text| format!("{group}.{name}={text}")));
+        }
+    }
+    found
+}
+
+/// A word as a shell reads it. What would steer a terminal, or end a line of a log, is written in the form of bash and zsh for it.
+fn in_shell(word: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_./:=@,+%".contains(character);
+    if word.chars().all(is_plain) {
+        return word.into();
+    }
+    if !word.contains(char::is_control) {
+        return format!("'{}'", word.replace('\'', r"'\''"));
+    }
+    let escaped = word.chars().map(|character| match character {
+        '\'' | '\\' => format!("\\{character}"),
+        character if character.is_control() => format!("\\u{:04x}", u32::from(character)),
+        character => character.into(),
+    });
+    format!("$'{}'", escaped.collect::<String>())
+}
+
+/// What a login would get.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct BindingTest {
+    /// What selectors and bind names can ask for.
+    proven: Value,
+    rules: Vec<TriedRule>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    note: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct TriedRule {
+    #[serde(rename = "ID")]
+    id: String,
+    gives: Option<String>,
+    why_not: Option<String>,
+}
+
+/// `POST /v1/carrack/acl/binding-test`: what a login would get, and which rule gives nothing and why. No token is made. In the place of a
+/// token, the attributes can be named that one would prove.
+pub(in crate::http) async fn test(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the test", &call.body)?;
+    let attributes = fields.value("Attributes");
+    let shown = Shown::take(&mut fields)?;
+    fields.finish()?;
+    let name = named_method(shown.method.as_deref())?;
+    let view = call.committed_view().await?;
+    let method = method_of(view.state(), &name)?;
+    let platform = Platform::of(method)?;
+    let proof = match attributes {
+        Value::Null => platform.prove(&call, method, &shown.token()?).await?,
+        Value::Object(_) if shown.token.is_some() => {
+            return Err(HttpError::BadRequest("the test has a BearerToken and Attributes: give one of them".into()));
+        }
+        Value::Object(attributes) => Proof { fields: assumed(&platform, attributes)?, account: None, note: None },
+        _ => return Err(HttpError::BadBody("the field `Attributes` of the test must map names to texts".into())),
+    };
+    let rules = tried(&call, &view, method, &proof.fields).into_iter().map(|tried| TriedRule {
+        id: tried.rule.to_string(),
+        gives: tried.granted.as_ref().map(|granted| granted.text(view.state())),
+        why_not: tried.why_not,
+    });
+    let rules = rules.collect();
+    Ok(call.json(&BindingTest { proven: proof.fields, rules, note: proof.note })?.into_response())
+}
+
+/// What a login would have proven that has these attributes.
+fn assumed(platform: &Platform, attributes: Map<String, Value>) -> Result<Value, HttpError> {
+    let known = platform.variables();
+    let mut fields = Map::new();
+    for (attribute, value) in attributes {
+        let place = attribute.split_once('.').filter(|_| known.contains(&attribute));
+        let (group, name) = place.ok_or_else(|| {
+            let known = if known.is_empty() { "nothing".into() } else { known.join(", ") };
+            let text = format!("unknown attribute {}; {}: {known}", Given::new(&attribute), platform.source());
+            HttpError::BadRequest(text)
+        })?;
+        let is_list = attribute.starts_with(LIST);
+        let is_fitting = match &value {
+            Value::String(_) => !is_list,
+            Value::Array(texts) => is_list && texts.iter().all(Value::is_string),
+            _ => false,
+        };
+        if !is_fitting {
+            let form = if is_list { "a list of texts" } else { "a text" };
+            return Err(HttpError::BadRequest(format!("the attribute {attribute} must be {form}")));
+        }
+        let group = fields.entry(group).or_insert_with(|| Value::Object(Map::new()));
+        group[name] = value;
+    }
+    Ok(Value::Object(fields))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_was_proven_can_be_pasted_behind_the_command() {
+        let fields =
+            json!({ "value": { "account": "web", "team": "a b'c", "none": "" }, "list": { "groups": ["x", "y"] } });
+        let words: Vec<String> = attributes(&fields).iter().map(|attribute| in_shell(attribute)).collect();
+        assert_eq!(words, ["list.groups=x", "list.groups=y", "value.account=web", r"'value.team=a b'\''c'"]);
+        assert_eq!(in_shell("a=b\n'\u{1b}[2J"), r"$'a=b\u000a\'\u001b[2J'");
+    }
+}

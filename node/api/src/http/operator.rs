@@ -1,0 +1,16 @@
+//! Handlers that operate a datacenter: members, agents, federation, upgrades, health and status.
+
+pub(crate) mod agent_self;
+pub(crate) mod agents;
+pub(crate) mod clock;
+pub(crate) mod consul_metrics;
+pub(crate) mod federation;
+pub(crate) mod health;
+pub(crate) mod integration_problems;
+pub(crate) mod members;
+pub(crate) mod one_time_tokens;
+pub(crate) mod raft;
+pub(crate) mod replica_status;
+pub(crate) mod snapshot_transfers;
+pub(crate) mod status;
+pub(crate) mod upgrade;

@@ -1,0 +1,106 @@
+//! The log's time beside the servers' clocks, and the way back for a time that was wrong.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State,
+    clock::{AHEAD_MIN, is_as_recorded},
+    id::NodeId,
+    time::Timestamp,
+};
+use carrack_base::log;
+use carrack_raft::VotersClocks;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::raft;
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, json_fields::Fields},
+};
+
+/// A leader has compared the clocks within this.
+const RECORDED_WITHIN: Duration = Duration::from_secs(10);
+/// How often it is looked whether it has.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+
+/// `GET /v1/carrack/clock`
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ClockEntry {
+    log_time: String,
+    /// What the clocks of a majority of all voters show, if they agree.
+    servers_time: Option<String>,
+    /// How far the log's time is ahead, as recorded: leaves are dated by it.
+    ahead_seconds: u64,
+    /// The same as the clocks show it now, if they agree. A leader records it within seconds.
+    measured_ahead_seconds: Option<u64>,
+    voters: usize,
+    answered: usize,
+    is_issuing_stopped: bool,
+    /// The clock of each server that answered.
+    servers: Vec<ServerClockEntry>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServerClockEntry {
+    node_name: String,
+    time: String,
+    /// Whether it is more than 5 s from what those of a majority show.
+    is_wrong: bool,
+}
+
+fn server(state: &State, clocks: &VotersClocks, node: NodeId, clock: Timestamp) -> ServerClockEntry {
+    let is_wrong = clocks.wrong().any(|(wrong, _)| wrong == node);
+    ServerClockEntry { node_name: raft::name(state, node), time: clock.to_string(), is_wrong }
+}
+
+fn entry(state: &State, now: Timestamp, clocks: &VotersClocks) -> ClockEntry {
+    let measured = clocks.agreed.map(|agreed| now.since(agreed));
+    ClockEntry {
+        log_time: now.to_string(),
+        servers_time: clocks.agreed.map(|agreed| agreed.to_string()),
+        ahead_seconds: state.clock().ahead.as_secs(),
+        measured_ahead_seconds: measured.map(|ahead| if ahead > AHEAD_MIN { ahead.as_secs() } else { 0 }),
+        voters: clocks.voters,
+        answered: clocks.answered,
+        is_issuing_stopped: state.clock().is_too_far_ahead(),
+        servers: clocks.read.iter().map(|(node, clock)| server(state, clocks, *node, *clock)).collect(),
+    }
+}
+
+/// `GET /v1/carrack/clock`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let clocks = call.edge.context.replica.voters_clocks().await;
+    let view = call.committed_view().await?;
+    Ok(call.json(&entry(view.state(), call.now(), &clocks))?.into_response())
+}
+
+/// `PUT /v1/carrack/clock/set-back`
+pub(crate) async fn set_back(call: Call) -> Result<Response, HttpError> {
+    Fields::of_body("setting the log's time back", &call.body)?.finish()?;
+    let clocks = call.edge.context.replica.voters_clocks().await;
+    let Some(agreed) = clocks.agreed else {
+        return Err(HttpError::Conflict(format!(
+            "the log's time stays: the clocks of a majority of all {} voters must agree within 5 s, and {} answered; look at the clocks of \
+             the servers (`timedatectl`), then try again",
+            clocks.voters, clocks.answered
+        )));
+    };
+    // The leader compares the clocks every few seconds: what it has not recorded yet it would refuse.
+    let until = Instant::now() + RECORDED_WITHIN;
+    loop {
+        let state = &call.edge.context.replica.state().state;
+        if is_as_recorded(state.clock(), call.now(), agreed) || Instant::now() >= until {
+            break;
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    let set = call.propose(Command::SetTimeBack { clocks: agreed }).await?;
+    let applied = call.state_after(set.index).await;
+    let applied = applied.unwrap_or_else(|| call.edge.context.replica.state());
+    log::warn!(log_time = %applied.state.now(), "an operator has set the log's time back to the servers' clocks");
+    Ok(call.json(&entry(&applied.state, applied.log_time(), &clocks))?.into_response())
+}

@@ -1,0 +1,493 @@
+//! The other datacenters: listed, removed, and the tokens with which new ones join; in a secondary, how it stands with the primary.
+
+pub(crate) mod confirmation;
+mod lost_activation;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State,
+    federation::{Datacenter, Table},
+    issuer::{Issuer, IssuerPhase},
+    levels::readers::{Reader, Withheld},
+    outcome::WatchKey,
+    spiffe::Name,
+    time::Timestamp,
+};
+use carrack_base::config::{UNLIMITED, duration};
+use carrack_daemon::server::enroll::federation_token::{
+    CreateFederationTokenError, ExternalAddresses, FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token_via,
+};
+use carrack_federation::{
+    ports::WanError,
+    secondary::{SecondaryStatus, StreamError},
+};
+use serde::{Serialize, Serializer};
+use zeroize::Zeroizing;
+
+use super::raft;
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::{Call, of_proposal},
+        json_fields::Fields,
+    },
+};
+
+/// The most hidden tokens that are shown: a person looks at a few, and mends their cause.
+const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;
+
+/// For how long the primary may be unheard before a server that does not lead calls it a problem: the log is told every half minute.
+const SILENT_MAX: Duration = Duration::from_secs(90);
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct FederationEntry {
+    datacenter: String,
+    primary: String,
+    trust_domain: String,
+    cluster_id: String,
+    wan_addresses: Vec<String>,
+    datacenters: Vec<DatacenterEntry>,
+    secondary: Option<SecondaryEntry>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct DatacenterEntry {
+    name: String,
+    cluster_id: String,
+    primary: bool,
+    wan_addresses: Vec<String>,
+    known_since: String,
+    /// `None` between two secondaries, which exchange no reports.
+    last_contact: Option<String>,
+    last_contact_seconds_ago: Option<u64>,
+    /// In the primary: the unexpired issuers that were signed for it.
+    issuers: Option<usize>,
+    /// In the primary: when the last of them ends.
+    issuers_until: Option<String>,
+    /// In the primary: the feature level that it reads.
+    feature_level: Option<u32>,
+    /// In the primary: what it is not sent, because it would misread it.
+    withheld: Option<WithheldEntry>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct WithheldEntry {
+    policies: usize,
+    tokens: usize,
+    intentions: usize,
+}
+
+/// How a secondary stands with the primary.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct SecondaryEntry {
+    primary: String,
+    /// Until when it issues without the primary: the end of the last of this datacenter's live issuers, or of the time that it may go on
+    /// without hearing whether it is halted.
+    issues_until: Option<String>,
+    issues_for_seconds: u64,
+    /// How long tokens of all datacenters are honoured after the primary was heard.
+    token_staleness_max: String,
+    /// How long it issues after the primary was heard.
+    halt_staleness_max: String,
+    /// Whether that is over, so that nothing is issued.
+    halt_unknown: bool,
+    streams: Vec<StreamEntry>,
+    /// On another server than the leader: who leads, and alone knows what is told on the leader.
+    leader: Option<String>,
+    /// On the leader: servers whose issuer the primary did not sign at the last try.
+    unsigned_issuers: Vec<UnsignedEntry>,
+    /// On the leader: why the primary does not know where this datacenter is now.
+    unannounced: Option<String>,
+    /// On the leader: why the primary's roots are not taken over, and what to do.
+    refused_roots: Option<String>,
+    /// On the leader: why the primary does not know where this datacenter is with the roots.
+    unstood: Option<String>,
+    /// The primary's tokens that are not honoured here, because a local one has their accessor id or secret; the first of them.
+    hidden_tokens: Vec<HiddenTokenEntry>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct HiddenTokenEntry {
+    #[serde(rename = "AccessorID")]
+    accessor: String,
+    /// The local one.
+    #[serde(rename = "LocalAccessorID")]
+    local: String,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct StreamEntry {
+    table: &'static str,
+    /// The primary's revision up to which it is here.
+    revision: u64,
+    /// Whether the whole table is being read.
+    reading: bool,
+    heard_at: Option<String>,
+    /// On the leader: whether the stream is open.
+    open: Option<bool>,
+    /// On the leader: how many revisions the primary was ahead when it was heard last, all tables together.
+    lag: Option<u64>,
+    /// On the leader: how long ago the primary was heard.
+    silent_seconds: Option<u64>,
+    #[serde(serialize_with = "as_message")]
+    trouble: Option<StreamError>,
+}
+
+fn as_message<S: Serializer>(error: &Option<StreamError>, serializer: S) -> Result<S::Ok, S::Error> {
+    error.as_ref().map(ToString::to_string).serialize(serializer)
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct UnsignedEntry {
+    node_name: String,
+    reason: String,
+}
+
+/// `GET /v1/carrack/federation`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let view = call.view().await?;
+    let own = view.state().own_datacenter().ok_or(HttpError::NoLeader)?;
+    let entry = FederationEntry {
+        datacenter: own.name.to_string(),
+        primary: view.state().primary().unwrap_or(&own.name).to_string(),
+        trust_domain: call.edge.context.identity.trust_domain.to_string(),
+        cluster_id: own.cluster.to_string(),
+        wan_addresses: own.wan_addresses,
+        datacenters: view.state().datacenters().map(|other| datacenter(&call, view.state(), other)).collect(),
+        secondary: secondary(&call, view.state()),
+    };
+    let index = view.state().modified(&WatchKey::Datacenters).0.max(1);
+    Ok(call.json(&entry)?.with_index(index).with_freshness(view.freshness).into_response())
+}
+
+/// When this datacenter last received a message from `other`.
+fn last_contact(call: &Call, state: &State, other: &Datacenter) -> Option<Timestamp> {
+    let recorded = if other.is_primary {
+        Table::ALL.iter().map(|table| state.progress(*table).heard_at).max().filter(|at| *at != Timestamp::EPOCH)
+    } else {
+        state.primary().is_none().then(|| heard_at(state, other))
+    };
+    let report = call.edge.context.reports().latest(other, call.now());
+    recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
+}
+
+fn datacenter(call: &Call, state: &State, other: &Datacenter) -> DatacenterEntry {
+    let last_contact = last_contact(call, state, other);
+    let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == other.name);
+    let ends: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
+    let is_primary_here = state.primary().is_none();
+    let reads = state.level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
+    let Withheld { policies, tokens, intentions } = state.withheld_at(reads);
+    let is_all_sent = policies + tokens + intentions == 0;
+    DatacenterEntry {
+        name: other.name.to_string(),
+        cluster_id: other.cluster.to_string(),
+        primary: other.is_primary,
+        wan_addresses: other.wan_addresses.clone(),
+        known_since: other.joined_at.to_string(),
+        last_contact: last_contact.map(|at| at.to_string()),
+        last_contact_seconds_ago: last_contact.map(|at| call.now().since(at).as_secs()),
+        issuers: is_primary_here.then_some(ends.len()),
+        issuers_until: ends.into_iter().max().map(|end| end.to_string()),
+        feature_level: is_primary_here.then_some(reads.0),
+        withheld: (is_primary_here && !is_all_sent).then_some(WithheldEntry { policies, tokens, intentions }),
+    }
+}
+
+/// How this datacenter stands with the primary; `None` in the primary.
+pub(crate) fn secondary(call: &Call, state: &State) -> Option<SecondaryEntry> {
+    let primary = state.primary()?.to_string();
+    let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= call.now();
+    let live = state.issuers().filter(is_live);
+    let ends_at = live.map(|issuer| issuer.not_after).max();
+    let halt_staleness_max = call.edge.context.halt_staleness_max;
+    let may_until = halt_staleness_max.map(|most| state.progress(Table::Ca).heard_at.plus(most));
+    let until = ends_at.map(|end| may_until.map_or(end, |may| may.min(end)));
+    let known = call.edge.context.secondary.borrow().clone();
+    let known = known.as_ref();
+    let unsigned = known.into_iter().flat_map(|known| &known.unsigned);
+    Some(SecondaryEntry {
+        primary,
+        issues_until: until.map(|until| until.to_string()),
+        issues_for_seconds: until.map_or(0, |until| until.since(call.now()).as_secs()),
+        token_staleness_max: bound(call.edge.context.token_staleness_max),
+        halt_staleness_max: bound(halt_staleness_max),
+        halt_unknown: state.is_halt_unknown(call.now(), halt_staleness_max),
+        streams: Table::ALL.map(|table| stream(state, known, table)).into(),
+        leader: raft::leader_elsewhere(call, state),
+        unsigned_issuers: unsigned
+            .map(|(node, reason)| UnsignedEntry { node_name: raft::name(state, *node), reason: reason.clone() })
+            .collect(),
+        unannounced: known.and_then(|known| known.unannounced.clone()),
+        refused_roots: known.and_then(|known| known.refused_roots.as_ref()).map(lost_activation::refused_roots),
+        unstood: known.and_then(|known| known.unstood.clone()),
+        hidden_tokens: hidden_tokens(state),
+    })
+}
+
+fn bound(most: Option<Duration>) -> String {
+    most.map_or_else(|| UNLIMITED.into(), duration::format)
+}
+
+fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
+    let hidden = state.hidden_tokens().filter_map(|token| {
+        let local = state.local_token_before(token)?.accessor.to_string();
+        Some(HiddenTokenEntry { accessor: token.accessor.to_string(), local })
+    });
+    hidden.take(HIDDEN_TOKENS_SHOWN_MAX).collect()
+}
+
+fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> StreamEntry {
+    let progress = state.progress(table);
+    let stream = known.and_then(|known| known.streams.get(&table));
+    let was_heard = progress.heard_at != Timestamp::EPOCH;
+    StreamEntry {
+        table: table.as_str(),
+        revision: progress.cursor.revision.0,
+        reading: progress.cursor.reading.is_some(),
+        heard_at: was_heard.then(|| progress.heard_at.to_string()),
+        open: known.map(|_| stream.is_some_and(|stream| stream.is_open)),
+        // While nothing is heard nobody knows it.
+        lag: stream.filter(|stream| stream.is_open).map(|stream| stream.lag),
+        silent_seconds: stream.and_then(|stream| stream.heard).map(|heard| heard.elapsed().as_secs()),
+        trouble: stream.and_then(|stream| stream.trouble.clone()),
+    }
+}
+
+/// What a secondary's operator should look at.
+pub(crate) fn problems(call: &Call, state: &State) -> Vec<String> {
+    let Some(entry) = secondary(call, state) else {
+        return lost_activation::refusing(state).chain(unheard(state, call.now())).collect();
+    };
+    // The other problems follow from this one, and their advice would be wrong.
+    if let Some(removal) = call.edge.context.reports().removal() {
+        return vec![removal];
+    }
+    let heard_at = Table::ALL.iter().map(|table| state.progress(*table).heard_at).min().unwrap_or_default();
+    let mut silence = silence_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
+    if entry.streams.iter().any(|stream| matches!(stream.trouble, Some(StreamError::Wan(WanError::Tls { .. })))) {
+        // The primary is where it was, and the streams' problem names the cause.
+        silence = None;
+    }
+    let mut problems: Vec<String> = streams_problem(&entry.streams, silence.is_none()).into_iter().collect();
+    if entry.refused_roots.is_some() {
+        problems.extend(entry.refused_roots);
+    } else if let Some(reason) = entry.unstood.filter(|_| problems.is_empty()) {
+        problems.push(format!("the primary does not know where this datacenter is with the roots: {reason}"));
+    }
+    problems.extend(silence);
+    for unsigned in entry.unsigned_issuers {
+        problems.push(format!("the primary has not signed an issuer of {}: {}", unsigned.node_name, unsigned.reason));
+    }
+    if let Some(reason) = entry.unannounced {
+        problems.push(format!("the primary does not know where this datacenter is now: {reason}"));
+    }
+    problems.extend(hidden_problem(&entry.hidden_tokens, state.hidden_tokens().count()));
+    problems
+}
+
+/// When the log was told last that the primary was heard, and what brings it back where it has gone elsewhere. `leader`: another server
+/// that leads, and knows more.
+fn silence_problem(now: Timestamp, heard_at: Timestamp, primary: &str, leader: Option<&str>) -> Option<String> {
+    let is_silent = heard_at != Timestamp::EPOCH && now.since(heard_at) >= SILENT_MAX;
+    let leader = leader.map_or_else(String::new, |leader| format!(": server {leader}, which leads, knows why"));
+    is_silent.then(|| format!("the last contact with the primary `{primary}` was at {heard_at}{leader}. {MOVED}"))
+}
+
+/// What brings the primary back where it has gone elsewhere.
+const MOVED: &str = "If all of its servers have moved or were replaced since, start those of this datacenter with `--server-address \
+                     HOST[:8503]`, the address of one of them";
+
+/// In the primary: the datacenters that should tell every 20 s where they are, and do not.
+fn unheard(state: &State, now: Timestamp) -> Vec<String> {
+    let Some(here) = state.members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
+    let others = state.datacenters();
+    others.filter_map(|other| unheard_problem(now, heard_at(state, other), &other.name, here)).collect()
+}
+
+/// When a datacenter told the primary last where it is.
+fn heard_at(state: &State, other: &Datacenter) -> Timestamp {
+    state.standing_of(&other.name).map_or(other.joined_at, |heard| heard.heard_at)
+}
+
+/// In the primary: the other datacenters, and how long ago each was heard.
+pub(crate) fn unheard_datacenters(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
+    let others = state.datacenters().filter(move |_| state.primary().is_none());
+    others.map(move |other| (&other.name, now.since(heard_at(state, other))))
+}
+
+fn unheard_problem(now: Timestamp, heard_at: Timestamp, name: &Name, here: &str) -> Option<String> {
+    (now.since(heard_at) >= SILENT_MAX).then(|| {
+        format!(
+            "the last contact with datacenter `{name}` was at {heard_at}: its servers are off, cut off, or do not find this datacenter, or \
+             `carrack status` there names another reason. If all servers here have moved or were replaced since, start those of `{name}` with \
+             `--server-address {here}`"
+        )
+    })
+}
+
+/// One problem, however many streams have it: most of what ends one ends all. `may_have_moved`: whether to say what helps if no server of
+/// the primary is where it was.
+fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<String> {
+    let mut tables: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for stream in streams {
+        if let Some(trouble) = &stream.trouble {
+            tables.entry(trouble.to_string()).or_default().push(format!("`{}`", stream.table));
+        }
+    }
+    let told: Vec<String> =
+        tables.iter().map(|(trouble, tables)| format!("{}: {trouble}", tables.join(", "))).collect();
+    let is_cut_off =
+        |stream: &StreamEntry| matches!(stream.trouble, Some(StreamError::Wan(WanError::Unreachable { .. })));
+    let next = match may_have_moved && streams.iter().all(is_cut_off) {
+        true => format!(". {MOVED}"),
+        false => String::new(),
+    };
+    (!told.is_empty()).then(|| format!("tables of the primary are not followed: {}{next}", told.join("; ")))
+}
+
+fn hidden_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<String> {
+    let first = hidden.first()?;
+    let HiddenTokenEntry { accessor, local } = first;
+    Some(format!(
+        "tokens of the primary that are not honoured here: {count}; {accessor} has the accessor id or the secret of the local token {local}, \
+         which goes on (`carrack federation show` lists {shown} of them): delete the local one, or make the primary's anew, with another \
+         accessor id and another secret",
+        shown = hidden.len()
+    ))
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct FederationTokenEntry<'a> {
+    token: &'a str,
+    datacenter: String,
+    expires_at: String,
+    command: &'a str,
+}
+
+/// `PUT /v1/carrack/federation/token`
+pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
+    let mut fields = Fields::of_body("the federation token", &call.body)?;
+    let name = fields.some_text("Datacenter")?;
+    let ttl: Duration = fields.span("TTL")?.unwrap_or(FEDERATION_TOKEN_TTL_DEFAULT);
+    let external =
+        ExternalAddresses { grpc: fields.texts("ExternalAddresses")?, wan: fields.texts("ExternalWanAddresses")? };
+    fields.finish()?;
+    let name = name.ok_or_else(|| {
+        HttpError::BadRequest("Datacenter is missing: a federation token is for one datacenter".into())
+    })?;
+    let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
+    call.committed_view().await?;
+    let made = create_federation_token_via(&call.edge.context, name, ttl, &external).await;
+    let (token, expires_at) = made.map_err(of_federation_token)?;
+    let text = token.expose_text();
+    let datacenter = token.datacenter.to_string();
+    let command = Zeroizing::new(format!(
+        "carrack server --bootstrap --datacenter {datacenter} --recovery-recipient age1... --join-primary {}",
+        *text
+    ));
+    let entry =
+        FederationTokenEntry { token: &text, datacenter, expires_at: expires_at.to_string(), command: &command };
+    Ok(call.json(&entry)?.with_secret().into_response())
+}
+
+fn of_federation_token(error: CreateFederationTokenError) -> HttpError {
+    match error {
+        CreateFederationTokenError::BadTtl(_) | CreateFederationTokenError::BadAddress(_) => {
+            HttpError::BadRequest(error.to_string())
+        }
+        CreateFederationTokenError::NotBegun | CreateFederationTokenError::NoWan => {
+            HttpError::Unavailable(error.to_string())
+        }
+        CreateFederationTokenError::Propose(error) => of_proposal(error),
+        CreateFederationTokenError::Rejected(rejection) => rejection.into(),
+    }
+}
+
+/// `DELETE /v1/carrack/federation/{datacenter}`
+pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
+    let name = call.name("datacenter")?;
+    call.committed_view().await?;
+    call.propose(Command::RemoveDatacenter { name }).await?;
+    call.yes()
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_federation::WanError;
+
+    use super::*;
+
+    #[test]
+    fn a_server_that_does_not_lead_tells_of_silence_and_who_knows_more() {
+        let heard_at = Timestamp::from_seconds(1_767_225_600);
+        let after = |seconds| silence_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, "dc1", Some("b"));
+        assert_eq!(after(89), None);
+        let told = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z: server b, which leads, knows why. If all of its servers have \
+                    moved or were replaced since, start those of this datacenter with `--server-address HOST[:8503]`, the address of one of them";
+        assert_eq!(after(90).as_deref(), Some(told));
+        assert_eq!(silence_problem(heard_at, Timestamp::EPOCH, "dc1", Some("b")), None, "it has not joined yet");
+    }
+
+    #[test]
+    fn the_primary_names_a_datacenter_that_may_look_for_it_elsewhere_and_what_brings_it_back() {
+        let heard_at = Timestamp::from_seconds(1_767_225_600);
+        let name = Name::parse("datacenter", "dc2").unwrap();
+        let after =
+            |seconds| unheard_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, &name, "10.0.0.1:8503");
+        assert_eq!(after(89), None);
+        let told = after(90).unwrap();
+        assert!(told.contains("contact with datacenter `dc2` was at 2026-01-01T00:00:00Z"), "{told}");
+        assert!(told.ends_with("start those of `dc2` with `--server-address 10.0.0.1:8503`"), "{told}");
+    }
+
+    fn stream(table: Table, trouble: Option<&StreamError>) -> StreamEntry {
+        StreamEntry {
+            table: table.as_str(),
+            revision: 1,
+            reading: false,
+            heard_at: None,
+            open: Some(trouble.is_none()),
+            lag: None,
+            silent_seconds: None,
+            trouble: trouble.cloned(),
+        }
+    }
+
+    #[test]
+    fn what_ends_all_streams_is_one_problem() {
+        let problem = |troubles: [Option<&StreamError>; 7]| {
+            let streams = Table::ALL.iter().zip(troubles).map(|(table, trouble)| stream(*table, trouble));
+            streams_problem(&streams.collect::<Vec<_>>(), true)
+        };
+        assert_eq!(problem([None; 7]), None);
+        let [cut, refused] = ["cut", "refused"].map(|text| StreamError::Other(text.into()));
+        let all = problem([Some(&cut); 7]).unwrap();
+        assert!(all.ends_with("`tokens`, `intentions`, `revocations`, `revoked-issuers`: cut"), "{all}");
+        let datacenter = Name::parse("datacenter", "dc1").unwrap();
+        let unreachable = WanError::Unreachable { datacenter: datacenter.clone(), reason: "refused".into() };
+        let told = problem([Some(&StreamError::Wan(unreachable)); 7]).unwrap();
+        assert!(told.ends_with(MOVED), "{told}");
+        let tls = WanError::Tls { datacenter, reason: "expired".into() };
+        let told = problem([Some(&StreamError::Wan(tls.clone())); 7]).unwrap();
+        assert!(told.ends_with(&tls.to_string()), "{told}");
+        let two = problem([Some(&cut), None, Some(&cut), Some(&refused), None, None, None]).unwrap();
+        assert!(two.ends_with("`ca`, `policies`: cut; `tokens`: refused"), "{two}");
+    }
+
+    #[test]
+    fn a_stream_error_is_serialized_as_its_message() {
+        let entry = stream(Table::Ca, Some(&StreamError::Other("cut".into())));
+        assert_eq!(serde_json::to_value(entry).unwrap()["Trouble"], "cut");
+    }
+}

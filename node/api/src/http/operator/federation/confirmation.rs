@@ -1,0 +1,116 @@
+//! `GET /v1/carrack/federation/confirmation/{name}`: waits briefly until every secondary has applied the primary's halt or revocations.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use carrack_authority::{
+    State,
+    federation::{Cursor, Datacenter, Table, next},
+    id::Revision,
+    root::Ca,
+    rotation::STANDING_TOLD_EVERY,
+};
+use carrack_daemon::server::monitoring::reports::exchange::poll_peers;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::last_contact;
+use crate::http::{error::HttpError, request::context::Call};
+
+/// A connected secondary confirms within two round trips and a commit.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Pause between polls of the other servers, one of which may have received the confirmation.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// An unreachable server delays a poll by at most this long.
+const POLL_WITHIN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Subject {
+    Halt,
+    Roots,
+    Issuers,
+    Leaves,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Confirmation {
+    confirmed: Vec<String>,
+    unconfirmed: Vec<UnconfirmedEntry>,
+    /// The confirmed datacenters in which issuing is halted.
+    halted: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct UnconfirmedEntry {
+    name: String,
+    last_contact: Option<String>,
+}
+
+/// The handler. It waits for the primary's state at the time of the request, not for later changes.
+pub(in crate::http) async fn wait(call: Call) -> Result<Response, HttpError> {
+    let subject = match call.text() {
+        "halt" => Subject::Halt,
+        "roots" => Subject::Roots,
+        "issuers" => Subject::Issuers,
+        "leaves" => Subject::Leaves,
+        _ => return Err(HttpError::BadRequest("the path must end with halt, roots, issuers or leaves".into())),
+    };
+    let view = call.committed_view().await?;
+    view.state().only_in_primary("the confirmation of a change")?;
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        let confirmation = check(&call, view.state(), subject);
+        if confirmation.unconfirmed.is_empty() || Instant::now() >= deadline {
+            return Ok(call.json(&confirmation)?.into_response());
+        }
+        sleep(POLL_INTERVAL).await;
+        // After a timeout, the responses that did arrive are still stored.
+        let _ = timeout(POLL_WITHIN, poll_peers(&call.edge.context)).await;
+    }
+}
+
+fn check(call: &Call, target: &State, subject: Subject) -> Confirmation {
+    let applied = call.edge.context.replica.state();
+    let mut confirmation = Confirmation::default();
+    for other in target.datacenters() {
+        let name = other.name.to_string();
+        if let Some(is_halted) = confirmed_halt_state(call, target, &applied.state, other, subject) {
+            confirmation.halted.extend(is_halted.then(|| name.clone()));
+            confirmation.confirmed.push(name);
+        } else {
+            let last_contact = last_contact(call, &applied.state, other).map(|at| at.to_string());
+            confirmation.unconfirmed.push(UnconfirmedEntry { name, last_contact });
+        }
+    }
+    confirmation
+}
+
+/// Returns whether `other` is halted, or `None` if it has not confirmed `target`.
+fn confirmed_halt_state(
+    call: &Call,
+    target: &State,
+    now: &State,
+    other: &Datacenter,
+    subject: Subject,
+) -> Option<bool> {
+    let heard = now.standing_of(&other.name);
+    let Some(report) = call.edge.context.reports().current(other, call.now()) else {
+        // An older release sends no report, but its standing says whether it is halted.
+        let heard = heard.filter(|heard| call.now().since(heard.heard_at) <= STANDING_TOLD_EVERY + WAIT_MAX)?;
+        let is_halted = heard.standing.is_halted;
+        return (subject == Subject::Halt && is_halted == target.is_halted()).then_some(is_halted);
+    };
+    let (table, revision) = match subject {
+        Subject::Halt | Subject::Roots => (Table::Ca, report.ca_revision),
+        Subject::Issuers => (Table::RevokedIssuers, report.revoked_issuers_revision),
+        Subject::Leaves => (Table::Revocations, report.revocations_revision),
+    };
+    let cursor = Cursor { revision: Revision(revision), ..Cursor::default() };
+    let is_replicated = next(target, table, &cursor).is_none();
+    // A secondary keeps a revoked root while it still issues under it.
+    let has_no_revoked_root =
+        || heard.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots(Ca::Mesh).find(&root.root).is_some()));
+    (is_replicated && (subject != Subject::Roots || has_no_revoked_root())).then_some(report.is_halted)
+}

@@ -1,0 +1,58 @@
+//! The one-time tokens that nobody has used yet: listed without their secrets, and deleted.
+
+use axum::response::Response;
+use carrack_authority::{Command, WatchKey, state::UnusedToken};
+use carrack_base::log;
+use serde::Serialize;
+
+use crate::http::{error::HttpError, request::context::Call};
+
+/// The bytes of a digest that name a token: enough for all that there can be.
+const ID_BYTES: usize = 8;
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct UnusedTokenEntry {
+    #[serde(rename = "ID")]
+    id: String,
+    /// `join`, `federation` or `agent`.
+    kind: &'static str,
+    /// The server, datacenter or host that may join with it.
+    name: String,
+    expires_at: String,
+    create_index: u64,
+}
+
+/// What a token is called here. It says nothing of the secret: it is the beginning of a digest of random bytes.
+fn id(token: &UnusedToken) -> String {
+    token.secret.0[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// `GET /v1/carrack/unused-tokens`
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+    let keys = [WatchKey::JoinTokens, WatchKey::FederationTokens, WatchKey::AgentTokens];
+    let (view, index) = call.watched_any(&keys).await?;
+    let entries = view.state().unused_tokens().map(|token| UnusedTokenEntry {
+        id: id(&token),
+        kind: token.joiner.token(),
+        name: token.name.to_string(),
+        expires_at: token.expires_at.to_string(),
+        create_index: token.created.0,
+    });
+    let entries: Vec<_> = entries.collect();
+    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
+}
+
+/// `DELETE /v1/carrack/unused-tokens/<id>`
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+    let view = call.committed_view().await?;
+    let found = view.state().unused_tokens().find(|token| id(token) == call.text());
+    let found = found.ok_or_else(|| {
+        let text = "no unused token has this ID: `carrack token list` shows those that are there";
+        HttpError::NotFound(text.into())
+    })?;
+    let (kind, name) = (found.joiner, &found.name);
+    log::info!(kind = kind.token(), %name, accessor = view.caller.accessor().map(log::display), "an unused token is deleted");
+    call.propose(Command::DeleteUnusedToken { secret: found.secret }).await?;
+    call.yes()
+}

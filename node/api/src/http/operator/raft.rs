@@ -1,0 +1,112 @@
+//! Who leads and who votes, in Consul's forms.
+
+use axum::response::Response;
+use carrack_authority::{State, id::NodeId, member::Member};
+pub(crate) use carrack_daemon::server::cluster::quorum_check::name;
+use serde::Serialize;
+
+use super::{
+    agent_self::{AboutMember, MemberStatus, VERSION},
+    replica_status::Standing,
+};
+use crate::http::{error::HttpError, request::context::Call};
+
+/// Consul's Raft protocol version: the one of every Consul that clients know.
+const RAFT_PROTOCOL: &str = "3";
+
+/// `GET /v1/status/leader`: the address, or an empty text.
+pub(crate) async fn leader(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let standing = Standing::of(&call.edge.context.replica);
+    let address = standing.leader.map(|leader| address(&standing, view.state(), leader)).unwrap_or_default();
+    Ok(call.json(&address)?.into_response())
+}
+
+/// `GET /v1/status/peers`: the addresses of the voters.
+pub(crate) async fn peers(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let standing = Standing::of(&call.edge.context.replica);
+    let addresses: Vec<_> = standing.voters.iter().map(|node| address(&standing, view.state(), *node)).collect();
+    Ok(call.json(&addresses)?.into_response())
+}
+
+/// `GET /v1/catalog/datacenters`: their names, this one first.
+pub(crate) async fn datacenters(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let own = view.state().cluster().map(|cluster| cluster.datacenter.to_string());
+    let others = view.state().datacenters().map(|other| other.name.to_string());
+    let names: Vec<String> = own.into_iter().chain(others).collect();
+    Ok(call.json(&names)?.into_response())
+}
+
+/// `GET /v1/agent/members`: the servers that the caller may read, as clients of Consul look for them. Agents are at `/v1/carrack/agents`.
+pub(crate) async fn gossip_members(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let (state, standing) = (view.state(), Standing::of(&call.edge.context.replica));
+    let rights = state.authorizer(view.token()?);
+    let own = call.edge.context.identity.node;
+    let readable = state.members().filter(|member| rights.node_read(&member.name));
+    let members: Vec<_> = readable.map(|member| about(member, state, &standing, own)).collect();
+    Ok(call.json(&members)?.into_response())
+}
+
+/// A server as Consul's gossip has it; `own` is this one. Which release another one runs, only that one knows.
+pub(crate) fn about(member: &Member, state: &State, standing: &Standing, own: NodeId) -> AboutMember {
+    let datacenter = state.cluster().map(|cluster| cluster.datacenter.to_string()).unwrap_or_default();
+    let status = match standing.is_reachable(member.node) {
+        Some(false) => MemberStatus::Failed,
+        _ if member.is_leaving => MemberStatus::Leaving,
+        _ => MemberStatus::Alive,
+    };
+    let about = AboutMember::new(&member.name, &member.addresses.raft, "consul", &datacenter, status);
+    let about = about.tagged("id", member.node.to_string());
+    if member.node == own { about.tagged("build", VERSION.to_owned()) } else { about }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct RaftConfiguration {
+    servers: Vec<RaftServer>,
+    index: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct RaftServer {
+    #[serde(rename = "ID")]
+    id: String,
+    node: String,
+    address: String,
+    leader: bool,
+    protocol_version: &'static str,
+    voter: bool,
+    last_index: Option<u64>,
+}
+
+/// `GET /v1/operator/raft/configuration`
+pub(crate) async fn raft_configuration(call: Call) -> Result<Response, HttpError> {
+    let view = call.view().await?;
+    let standing = Standing::of(&call.edge.context.replica);
+    let servers = standing.voters.iter().chain(&standing.learners).map(|node| RaftServer {
+        id: node.to_string(),
+        node: name(view.state(), *node),
+        address: address(&standing, view.state(), *node),
+        leader: standing.leader == Some(*node),
+        protocol_version: RAFT_PROTOCOL,
+        voter: standing.voters.contains(node),
+        last_index: standing.last_index_of(*node),
+    });
+    let configuration = RaftConfiguration { servers: servers.collect(), index: view.applied.index };
+    Ok(call.json(&configuration)?.with_freshness(view.freshness).into_response())
+}
+
+/// The name of the server that leads, if it is another one.
+pub(crate) fn leader_elsewhere(call: &Call, state: &State) -> Option<String> {
+    let leader = call.edge.context.replica.subscribe().borrow().leader;
+    leader.filter(|leader| *leader != call.edge.context.identity.node).map(|leader| name(state, leader))
+}
+
+fn address(standing: &Standing, state: &State, node: NodeId) -> String {
+    let recorded = state.member(node).map(|member| member.addresses.raft.clone());
+    recorded.or_else(|| standing.addresses.get(&node).cloned()).unwrap_or_default()
+}

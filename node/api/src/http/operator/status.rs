@@ -1,0 +1,418 @@
+//! Everything that an operator looks at first, from this server's own state: it needs no quorum.
+
+use std::sync::Arc;
+
+use axum::response::Response;
+use carrack_authority::{
+    State,
+    acl::AccessorId,
+    issuer::{Issuer, IssuerPhase},
+    leaf::NamesInUse,
+    member::Member,
+    root::{Ca, Root},
+    time::{Timestamp, readable},
+};
+use carrack_base::telemetry::{
+    expiry::{ExpiryAlarm, WatchedCertificate},
+    labels::CertificateKind,
+};
+use carrack_daemon::{
+    leader::{publish_server_ca, reviewer_tokens, rotate::ROTATE, service_accounts},
+    server::{
+        agent_feed::{connections::TwinAgents, overdue_agents::Overdue},
+        cluster::{clock_problems, leaderless},
+        monitoring::{alerts, metrics_task::watched_certificates, reports::settings},
+    },
+};
+use carrack_raft::rejoin;
+use serde::Serialize;
+
+use super::{
+    federation, federation::SecondaryEntry, health, integration_problems, members, members::MemberEntry, raft,
+    replica_status::Standing, snapshot_transfers, snapshot_transfers::TransferEntry, upgrade, upgrade::UpgradeEntry,
+};
+use crate::http::{
+    ca::revoked_issuers::revoked_issuer_advice,
+    error::HttpError,
+    login::{jwt, namespace_references},
+    request::context::Call,
+};
+
+/// With more of them the cause is one: the network, or the servers.
+const OVERDUE_AGENTS_SHOWN: usize = 5;
+/// The tasks whose troubles are not the CA's.
+const LOGINS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Status {
+    datacenter: String,
+    trust_domain: String,
+    cluster_id: String,
+    node_id: u64,
+    node_name: String,
+    role: &'static str,
+    term: u64,
+    leader: Option<Leader>,
+    last_log_index: u64,
+    committed_index: u64,
+    applied_index: u64,
+    snapshot_index: u64,
+    snapshot_transfers: Vec<TransferEntry>,
+    feature_level: u32,
+    upgrade: Option<UpgradeEntry>,
+    log_time: String,
+    clock_ready: bool,
+    halted: bool,
+    issuance_count: u64,
+    issuance_head: String,
+    issuance_live: usize,
+    current_leaves: usize,
+    members: Vec<MemberEntry>,
+    secondary: Option<SecondaryEntry>,
+    bundle: BundleEntry,
+    ca: CaEntry,
+    problems: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Leader {
+    node_id: u64,
+    node_name: String,
+}
+
+/// What agents have of the roots that verifiers trust.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct BundleEntry {
+    revision: u64,
+    servers: Vec<AcknowledgementEntry>,
+}
+
+/// What a server said of its agents.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct AcknowledgementEntry {
+    node_name: String,
+    /// The newest bundle of which it said that all of its agents have it.
+    acknowledged: Option<u64>,
+    told_at: Option<String>,
+    lagging_count: u64,
+    /// The first of the agents that lag.
+    lagging: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct CaEntry {
+    initialized: bool,
+    active_root_id: Option<String>,
+    roots: Vec<RootEntry>,
+    issuers: Vec<IssuerEntry>,
+    last_error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct RootEntry {
+    id: String,
+    phase: &'static str,
+    not_after: String,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct IssuerEntry {
+    id: String,
+    node_name: String,
+    root_id: String,
+    not_after: String,
+    phase: &'static str,
+}
+
+/// `GET /v1/carrack/status`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    let view = call.local_view()?;
+    let status = status(&call, view.state());
+    Ok(call.json(&status)?.with_freshness(view.freshness).into_response())
+}
+
+fn status(call: &Call, state: &State) -> Status {
+    let (own, standing) = (&call.edge.context.identity, Standing::of(&call.edge.context.replica));
+    let leader = standing.leader.map(|node| Leader { node_id: node.0, node_name: raft::name(state, node) });
+    let issuances = state.issuances();
+    let mut troubles = call.edge.context.troubles.list();
+    // It is tried again after a pause, and a leader may have been elected meanwhile.
+    troubles.retain(|(task, _)| *task != leaderless::NAME || standing.leader.is_none());
+    let problems = problems(call, state, &standing, &troubles);
+    Status {
+        datacenter: own.datacenter.to_string(),
+        trust_domain: own.trust_domain.to_string(),
+        cluster_id: own.cluster.to_string(),
+        node_id: own.node.0,
+        node_name: own.name.to_string(),
+        role: standing.role(),
+        term: standing.term,
+        leader,
+        last_log_index: standing.last_log,
+        committed_index: standing.committed,
+        applied_index: standing.applied,
+        snapshot_index: standing.snapshot,
+        snapshot_transfers: snapshot_transfers::entries(state, &standing),
+        feature_level: state.feature_level().0,
+        upgrade: upgrade::under_way(state),
+        log_time: call.now().to_string(),
+        clock_ready: standing.is_clock_ready,
+        halted: state.is_halted(),
+        issuance_count: issuances.length(),
+        issuance_head: issuances.head().to_string(),
+        issuance_live: issuances.unexpired(),
+        current_leaves: issuances.current(),
+        members: members::entries(state, &standing),
+        secondary: federation::secondary(call, state),
+        bundle: bundle(state),
+        ca: ca(state, troubles.into_iter().find(|(task, _)| !LOGINS.contains(task)).map(|(_, text)| text)),
+        problems,
+    }
+}
+
+fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'static str, String)]) -> Vec<String> {
+    let context = &call.edge.context;
+    let mut problems: Vec<String> = health::reasons(context, state);
+    // What it knows of the others is of before.
+    if context.removal().is_some() {
+        return problems;
+    }
+    problems.extend(alerts::compromised_roots(context, state).into_iter().map(|root| root.problem));
+    problems.extend(alerts::stalled_rotation(context, state));
+    problems.extend(settings::mismatches(context, state));
+    problems.extend(privileged_anonymous_token(state));
+    problems.extend(namespace_references::problems(state));
+    problems.extend(jwt::warnings::problems(state));
+    problems.extend(call.edge.selectors.problems(state));
+    problems.extend(refused(call, state));
+    problems.extend(context.replica.differing());
+    problems.extend(context.replica.weakness().map(str::to_owned));
+    problems.extend(lacking(call, state));
+    let replica_status = context.replica.status();
+    if clock_problems::leaves_are_early(state, call.now(), &replica_status).is_none() {
+        problems.extend(clock_problems::gap(state, &replica_status));
+    }
+    let name = |node| raft::name(state, node);
+    problems
+        .extend(context.silence.wrong_clocks().iter().map(|(node, ahead)| clock_problems::wrong(&name(*node), *ahead)));
+    problems.extend(context.silence.latency.problem(state));
+    problems.extend(silent(call, state, standing.leader.is_some()));
+    problems.extend(federation::problems(call, state));
+    problems.extend(leaving(standing, state));
+    problems.extend(state.roots(Ca::Mesh).bundle().iter().filter_map(|root| revoked_issuer_advice(state, root)));
+    problems.extend(NamesInUse::of_services(state).check_roots(state).err());
+    problems.extend(overdue(state, call.now()));
+    problems.extend(state.members().filter_map(|member| lagging(state, member, call.now())));
+    problems.extend(twins(call, state));
+    problems.extend(overdue_agents(call));
+    problems.extend(integration_problems::list(call, state));
+    // In the primary, `stalled_rotation` has reported this error.
+    let troubles = troubles.iter().filter(|(task, _)| *task != ROTATE || state.primary().is_some());
+    problems.extend(troubles.map(|(task, text)| format!("{task}: {text}")));
+    problems
+}
+
+/// Reports an anonymous token that lets any client take over the CA, or a namespace.
+fn privileged_anonymous_token(state: &State) -> Option<String> {
+    let accessor = AccessorId::ANONYMOUS;
+    let authorizer = state.authorizer(state.acl().token(accessor, Timestamp::EPOCH)?);
+    let permissions =
+        [("acl:write", authorizer.acl_write_somewhere()), ("operator:write", authorizer.operator_write())];
+    let granted: Vec<&str> =
+        permissions.into_iter().filter_map(|(name, is_granted)| is_granted.then_some(name)).collect();
+    (!granted.is_empty()).then(|| {
+        format!(
+            "the anonymous token has {}, so requests without a token have that permission; inspect it with `carrack acl token read \
+             {accessor}` and remove its policies and roles. If no operator granted this, treat the CA as compromised (see docs/advisories.md)",
+            granted.join(" and ")
+        )
+    })
+}
+
+/// The servers that do not answer this one. Without a leader none can be removed, and the others may need what it has.
+fn silent(call: &Call, state: &State, has_leader: bool) -> Vec<String> {
+    let silent = call.edge.context.silence.lasting(call.now()).into_iter();
+    let tell = |(node, since)| {
+        let name = &state.member(node)?.name;
+        if let Some(not_after) = call.edge.context.outdated(node) {
+            return Some(format!(
+                "server {name} shows a certificate that expired at {not_after}, and has had another one since: it runs from an old copy of its \
+                 data directory, and the others refuse it; {}",
+                rejoin(node)
+            ));
+        }
+        let next = match has_leader {
+            true => format!("; if it is lost for good, `carrack members remove {name}`, and join another one"),
+            false => String::new(),
+        };
+        Some(format!(
+            "server {name} has not answered this one since {since}: start it, or see what is between them{next}"
+        ))
+    };
+    silent.filter_map(tell).collect()
+}
+
+/// The agents of which two processes run.
+fn twins(call: &Call, state: &State) -> Vec<String> {
+    let twins = call.edge.context.agents.twin_agents().into_iter();
+    let tell = |twins: TwinAgents| {
+        let node = &state.agent_of_key(&twins.public_key)?.node;
+        let (one, other) = twins.addresses;
+        Some(format!(
+            "two processes run with the key of the agent `{node}`, at {one} and {other}: the data directory of one is a copy. There, stop the \
+             agent, empty its data directory, and join it under a name of its own (`carrack token agent --node NAME`)"
+        ))
+    };
+    twins.filter_map(tell).collect()
+}
+
+/// The agents that renew nothing any more, the first of them by name.
+fn overdue_agents(call: &Call) -> Vec<String> {
+    let overdue = call.edge.context.overdue_agents.lasting(call.now());
+    let tell = |agent: &Overdue| {
+        let Overdue { node, until } = agent;
+        let own = match until {
+            Some(until) => format!("has not renewed its own certificate, which ends at {until}"),
+            None => "has no valid certificate any more".into(),
+        };
+        format!(
+            "the agent `{node}` {own}: nobody renews the leaves that it keeps for the workloads of its host. See whether it runs, and what its log \
+             says; if the host is gone, `carrack agent remove {node}`"
+        )
+    };
+    let more = overdue.len().saturating_sub(OVERDUE_AGENTS_SHOWN);
+    let more = (more > 0).then(|| format!("{more} more agents have not renewed their own certificates"));
+    overdue.iter().take(OVERDUE_AGENTS_SHOWN).map(tell).chain(more).collect()
+}
+
+/// On a server that does not lead: those that are to be removed and are not yet. The leader says why.
+fn leaving(standing: &Standing, state: &State) -> Vec<String> {
+    let leader = standing.leader.filter(|leader| *leader != standing.node);
+    let leader = leader
+        .map_or_else(|| "the leader".into(), |leader| format!("server {}, which leads,", raft::name(state, leader)));
+    let leaving = state.members().filter(|member| member.is_leaving && !standing.is_leader());
+    let tell = |member: &Arc<Member>| {
+        format!("{} is to be removed and is not yet, keep it running: {leader} knows what that waits for", member.name)
+    };
+    leaving.map(tell).collect()
+}
+
+/// The servers that this one refuses.
+fn refused(call: &Call, state: &State) -> Vec<String> {
+    let refused = call.edge.context.replica.refused().into_iter();
+    refused.filter_map(|(node, why)| Some(format!("{}: {why}", state.member(node)?.name))).collect()
+}
+
+/// The servers without free space, while the others go on without it: with more of them nothing new is taken, which is told elsewhere.
+fn lacking(call: &Call, state: &State) -> Vec<String> {
+    let replica = &call.edge.context.replica;
+    if replica.lack().is_some() {
+        return Vec::new();
+    }
+    let lacking = replica.lacking().into_iter().filter_map(|(node, lack)| Some((state.member(node)?, lack)));
+    let silent = call.edge.context.silence.lasting(call.now());
+    let tell = |(member, lack): (&Arc<Member>, String)| {
+        if let Some((_, since)) = silent.iter().find(|(node, _)| *node == member.node) {
+            return format!(
+                "{} has been silent since {since}, and what it said last is: {lack}; see that there is free space before it starts again",
+                member.name
+            );
+        }
+        format!(
+            "{}: {lack}; free space there, or give the file system more, before that server ends for want of it",
+            member.name
+        )
+    };
+    lacking.map(tell).collect()
+}
+
+/// The certificates whose end is near because nobody has renewed them.
+fn overdue(state: &State, now: Timestamp) -> Vec<String> {
+    let overdue = watched_certificates(state).into_iter().filter_map(|certificate| {
+        let over = match ExpiryAlarm::of(&certificate, now)? {
+            ExpiryAlarm::Due => return None,
+            ExpiryAlarm::Late => "more than 80 % of its life is over",
+            ExpiryAlarm::Critical => "more than 95 % of its life is over",
+            ExpiryAlarm::Ended => "it has ended",
+        };
+        let WatchedCertificate { kind, id, server, not_after, .. } = certificate;
+        let of_server = server.map(|server| format!(" of server {server}")).unwrap_or_default();
+        let next = match kind {
+            CertificateKind::Issuer if state.primary().is_some() => {
+                "it is renewed at half life by the primary: `carrack federation show` says why it was not"
+            }
+            CertificateKind::Issuer => "it is renewed at half life by the leader, whose log says why it was not",
+            CertificateKind::Server => "that server renews it at half life, and its log says why it did not",
+            CertificateKind::Root => "`carrack ca rotate` in the primary replaces it",
+            CertificateKind::ServerRoot => {
+                "check the servers' clocks, then replace it with `carrack ca rotate --server-ca`"
+            }
+        };
+        Some(format!("the certificate {id} ({kind}){of_server} is valid until {not_after}: {over}; {next}"))
+    });
+    overdue.collect()
+}
+
+fn bundle(state: &State) -> BundleEntry {
+    let entry = |member: &std::sync::Arc<Member>| {
+        let told = state.acknowledgement(member.node);
+        AcknowledgementEntry {
+            node_name: member.name.to_string(),
+            acknowledged: told.map(|told| told.bundle.0),
+            told_at: told.map(|told| told.told_at.to_string()),
+            lagging_count: told.map_or(0, |told| told.lagging.count),
+            lagging: told.map(|told| told.lagging.named.iter().map(ToString::to_string).collect()).unwrap_or_default(),
+        }
+    };
+    BundleEntry { revision: state.bundle_revision().0, servers: state.members().map(entry).collect() }
+}
+
+/// The agents of a server that go on with an older bundle.
+fn lagging(state: &State, member: &Member, now: Timestamp) -> Option<String> {
+    let told = state.acknowledgement(member.node).filter(|told| told.lagging.count > 0)?;
+    let named: Vec<_> = told.lagging.named.iter().map(ToString::to_string).collect();
+    let more = told.lagging.count.saturating_sub(named.len() as u64);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    Some(format!(
+        "agents of server {} have not taken over bundle {}, as it said {} ago: {}{more}; look at their logs, and at `carrack agent cache` on their hosts",
+        member.name,
+        state.bundle_revision(),
+        readable(now.since(told.told_at)),
+        named.join(", "),
+    ))
+}
+
+fn ca(state: &State, last_error: Option<String>) -> CaEntry {
+    let roots = state.roots(Ca::Mesh);
+    CaEntry {
+        initialized: roots.active().is_some(),
+        active_root_id: roots.active().map(|root| root.made.id.to_string()),
+        roots: roots.bundle().iter().map(|root| root_entry(root)).collect(),
+        issuers: state.issuers().map(|issuer| issuer_entry(state, issuer)).collect(),
+        last_error,
+    }
+}
+
+fn root_entry(root: &Root) -> RootEntry {
+    RootEntry { id: root.made.id.to_string(), phase: root.phase.as_str(), not_after: root.made.not_after.to_string() }
+}
+
+fn issuer_entry(state: &State, issuer: &Issuer) -> IssuerEntry {
+    IssuerEntry {
+        id: issuer.id.to_string(),
+        node_name: raft::name(state, issuer.node),
+        root_id: issuer.root.to_string(),
+        not_after: issuer.not_after.to_string(),
+        phase: match issuer.phase {
+            IssuerPhase::Live => "live",
+            IssuerPhase::Retired => "retired",
+        },
+    }
+}

@@ -1,0 +1,80 @@
+//! The end of an upgrade: the feature level, who supports a higher one, and the raise.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State, WatchKey,
+    plan::upgrade::{Upgrade, upgrade},
+};
+use serde::Serialize;
+
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, json_fields::Fields},
+};
+
+/// How far an upgrade is.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct UpgradeEntry {
+    feature_level: u32,
+    newest_feature_level: u32,
+    can_finish: bool,
+    older_servers: Vec<OlderServer>,
+}
+
+/// A server that cannot read what the newest ones would write.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct OlderServer {
+    node_name: String,
+    feature_level: u32,
+}
+
+/// The upgrade that is under way, if one is.
+pub(crate) fn under_way(state: &State) -> Option<UpgradeEntry> {
+    let upgrade = upgrade(state);
+    upgrade.is_under_way().then(|| entry(&upgrade))
+}
+
+fn entry(upgrade: &Upgrade) -> UpgradeEntry {
+    let older = upgrade.older.iter();
+    let older = older.map(|(name, level)| OlderServer { node_name: name.to_string(), feature_level: level.0 });
+    UpgradeEntry {
+        feature_level: upgrade.level.0,
+        newest_feature_level: upgrade.newest.0,
+        can_finish: upgrade.can_finish(),
+        older_servers: older.collect(),
+    }
+}
+
+/// `GET /v1/carrack/upgrade`
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+    call.read(WatchKey::Members, |view| Ok(entry(&upgrade(view.state())))).await
+}
+
+/// `PUT /v1/carrack/upgrade/finish`
+pub(crate) async fn finish(call: Call) -> Result<Response, HttpError> {
+    Fields::of_body("the end of an upgrade", &call.body)?.finish()?;
+    let view = call.committed_view().await?;
+    let now = upgrade(view.state());
+    if !now.older.is_empty() {
+        return Err(HttpError::Conflict(in_the_way(&now)));
+    }
+    if !now.is_under_way() {
+        return Ok(call.json(&entry(&now))?.into_response());
+    }
+    let raised = call.propose(Command::RaiseFeatureLevel { expected: now.level, level: now.newest }).await?;
+    let after = call.state_after(raised.index).await;
+    let after = after.map_or(Upgrade { level: now.newest, ..now }, |applied| upgrade(&applied.state));
+    Ok(call.json(&entry(&after))?.into_response())
+}
+
+fn in_the_way(upgrade: &Upgrade) -> String {
+    let older: Vec<String> = upgrade.older.iter().map(|(name, level)| format!("{name} ({level})")).collect();
+    format!(
+        "the feature level stays {}: these servers do not support {} yet: {}; install a newer carrack there, or remove a server that is gone with `carrack members remove`",
+        upgrade.level,
+        upgrade.newest,
+        older.join(", ")
+    )
+}

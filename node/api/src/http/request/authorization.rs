@@ -1,0 +1,346 @@
+//! Who asks, and whether he may: each route names the right that it needs, and the answer is decided on one version of the
+//! state. A name is read once, and the right is looked at on what was read. Consul's sentences, because its clients match on them.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State,
+    acl::{AccessorId, Token, resolve::Authorizer, token::secret_digest},
+    intention::Party,
+    redacted::Given,
+    spiffe::Name,
+    time::Timestamp,
+};
+use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
+use subtle::ConstantTimeEq;
+
+use super::parameters::{Parameters, PresentedSecret};
+use crate::http::{error::HttpError, intention::parties::party};
+
+/// What a route asks of its callers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// Nothing: the answer is public, and no token is looked at.
+    Public,
+    /// To have a token that is valid; what it may do is decided on what the request names.
+    AnyToken,
+    /// `service:write` on the service that the path names.
+    ServiceWrite,
+    /// `intention:read` on the destination that the path names.
+    IntentionRead,
+    /// `intention:write` on the destination that the path names.
+    IntentionWrite,
+    /// `operator:read`
+    OperatorRead,
+    /// `operator:write`
+    OperatorWrite,
+    /// `acl:read` in the namespace `default`.
+    AclRead,
+    /// `acl:write` in the namespace `default`.
+    AclWrite,
+    /// `acl:read` in the namespace that the request is about.
+    AclReadWithin,
+    /// `acl:write` in the namespace that the request is about.
+    AclWriteWithin,
+    /// `namespace:read` on the namespace that the path names.
+    NamespaceRead,
+    /// `namespace:write` on the namespace that the path names.
+    NamespaceWrite,
+    /// `agent:read` on the machine that is asked.
+    AgentRead,
+}
+
+impl Right {
+    /// The right as Consul's sentences name it; `None`: nothing in particular is needed.
+    pub const fn permission(self) -> Option<&'static str> {
+        match self {
+            Self::Public | Self::AnyToken => None,
+            Self::ServiceWrite => Some("service:write"),
+            Self::IntentionRead => Some("intention:read"),
+            Self::IntentionWrite => Some("intention:write"),
+            Self::OperatorRead => Some("operator:read"),
+            Self::OperatorWrite => Some("operator:write"),
+            Self::AclRead | Self::AclReadWithin => Some("acl:read"),
+            Self::AclWrite | Self::AclWriteWithin => Some("acl:write"),
+            Self::NamespaceRead => Some("namespace:read"),
+            Self::NamespaceWrite => Some("namespace:write"),
+            Self::AgentRead => Some("agent:read"),
+        }
+    }
+}
+
+/// The variable part of a path, read once: what the right is looked at on is what the handler works on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Variable {
+    /// The path has none.
+    None,
+    /// A service.
+    Service(Name),
+    /// The destination of intentions.
+    Destination(Party),
+    /// A namespace.
+    Namespace(Name),
+    /// An id or a name on which no right depends.
+    Text(String),
+}
+
+impl Variable {
+    /// Reads the text of a path, as the right of its route needs it. A name lies in the request's namespace where it says no other.
+    pub fn read(right: Right, text: Option<&str>, namespace: &Name) -> Result<Self, HttpError> {
+        let Some(text) = text else { return Ok(Self::None) };
+        match right {
+            Right::ServiceWrite => service_of_path(text).map(|name| Self::Service(name.within(namespace))),
+            Right::IntentionRead | Right::IntentionWrite => party("the name", text, namespace).map(Self::Destination),
+            Right::NamespaceRead | Right::NamespaceWrite => {
+                let name = Name::parse_namespace(&text.to_ascii_lowercase());
+                name.map(Self::Namespace).map_err(|error| HttpError::BadRequest(error.to_string()))
+            }
+            _ => Ok(Self::Text(text.to_owned())),
+        }
+    }
+}
+
+/// The service of a path. It has no slash, not an escaped one either: its namespace is named beside it.
+pub(crate) fn service_of_path(text: &str) -> Result<Name, HttpError> {
+    Name::parse("service", text).map_err(|error| HttpError::BadRequest(error.to_string()))
+}
+
+/// The service that a text names, in a namespace where it says no other.
+pub(crate) fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> {
+    let name = match text.contains('/') {
+        true => Name::parse_service(what, text),
+        false => Name::parse(what, text).map(|name| name.within(namespace)),
+    };
+    name.map_err(|error| HttpError::BadRequest(error.to_string()))
+}
+
+/// A right on what it is on. Only names that were read can be asked about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need<'a> {
+    /// To have a token that is valid.
+    AnyToken,
+    /// `service:read`
+    ServiceRead(&'a Name),
+    /// `service:write`
+    ServiceWrite(&'a Name),
+    /// `intention:read`
+    IntentionRead(&'a Party),
+    /// `intention:write`
+    IntentionWrite(&'a Party),
+    /// `operator:read`
+    OperatorRead,
+    /// `operator:write`
+    OperatorWrite,
+    /// `acl:read` in a namespace.
+    AclRead(&'a Name),
+    /// `acl:read` in any namespace: the list has what lies in those where the caller has it.
+    AclReadSomewhere,
+    /// `acl:write` in a namespace.
+    AclWrite(&'a Name),
+    /// To see a namespace.
+    NamespaceRead(&'a Name),
+    /// To make, change and delete a namespace.
+    NamespaceWrite(&'a Name),
+    /// `agent:read`
+    AgentRead(&'a Name),
+}
+
+impl<'a> Need<'a> {
+    /// What a route needs; `None`: it is public.
+    fn of(
+        right: Right,
+        variable: &'a Variable,
+        machine: &'a Name,
+        [here, within]: [&'a Name; 2],
+    ) -> Result<Option<Self>, HttpError> {
+        Ok(Some(match (right, variable) {
+            (Right::Public, _) => return Ok(None),
+            (Right::AnyToken, _) => Self::AnyToken,
+            (Right::ServiceWrite, Variable::Service(service)) => Self::ServiceWrite(service),
+            (Right::IntentionRead, Variable::Destination(destination)) => Self::IntentionRead(destination),
+            (Right::IntentionWrite, Variable::Destination(destination)) => Self::IntentionWrite(destination),
+            (Right::OperatorRead, _) => Self::OperatorRead,
+            (Right::OperatorWrite, _) => Self::OperatorWrite,
+            (Right::AclRead, _) => Self::AclRead(here),
+            (Right::AclWrite, _) => Self::AclWrite(here),
+            (Right::AclReadWithin, _) => Self::AclRead(within),
+            (Right::AclWriteWithin, _) => Self::AclWrite(within),
+            (Right::NamespaceRead, Variable::Namespace(name)) => Self::NamespaceRead(name),
+            (Right::NamespaceWrite, Variable::Namespace(name)) => Self::NamespaceWrite(name),
+            (Right::AgentRead, _) => Self::AgentRead(machine),
+            (
+                Right::ServiceWrite
+                | Right::IntentionRead
+                | Right::IntentionWrite
+                | Right::NamespaceRead
+                | Right::NamespaceWrite,
+                _,
+            ) => {
+                return Err(HttpError::Internal("the path does not name what its right is on".into()));
+            }
+        }))
+    }
+
+    /// The right as Consul's sentences name it, and what it is on.
+    fn words(self) -> (&'static str, Option<&'a str>) {
+        match self {
+            Self::AnyToken => ("", None),
+            Self::ServiceRead(service) => ("service:read", Some(service.as_str())),
+            Self::ServiceWrite(service) => ("service:write", Some(service.as_str())),
+            Self::IntentionRead(destination) => ("intention:read", Some(destination.as_str())),
+            Self::IntentionWrite(destination) => ("intention:write", Some(destination.as_str())),
+            Self::OperatorRead => ("operator:read", None),
+            Self::OperatorWrite => ("operator:write", None),
+            Self::AclReadSomewhere => ("acl:read", None),
+            Self::AclRead(namespace) => ("acl:read", Some(namespace.as_str()).filter(|_| !namespace.is_default())),
+            Self::AclWrite(namespace) => ("acl:write", Some(namespace.as_str()).filter(|_| !namespace.is_default())),
+            Self::NamespaceRead(namespace) => ("namespace:read", Some(namespace.as_str())),
+            Self::NamespaceWrite(namespace) => ("namespace:write", Some(namespace.as_str())),
+            Self::AgentRead(machine) => ("agent:read", Some(machine.as_str())),
+        }
+    }
+
+    fn is_given(self, authorizer: &Authorizer) -> bool {
+        match self {
+            Self::AnyToken => true,
+            Self::ServiceRead(service) => authorizer.service_read(service),
+            Self::ServiceWrite(service) => authorizer.service_write(service),
+            Self::IntentionRead(destination) => authorizer.intention_read(destination),
+            Self::IntentionWrite(destination) => authorizer.intention_write(destination),
+            Self::OperatorRead => authorizer.operator_read(),
+            Self::OperatorWrite => authorizer.operator_write(),
+            Self::AclRead(namespace) => authorizer.acl_read(namespace),
+            Self::AclReadSomewhere => authorizer.acl_read_somewhere(),
+            Self::AclWrite(namespace) => authorizer.acl_write(namespace),
+            Self::NamespaceRead(namespace) => authorizer.namespace_read(namespace),
+            Self::NamespaceWrite(namespace) => authorizer.namespace_write(namespace),
+            Self::AgentRead(machine) => authorizer.agent_read(machine),
+        }
+    }
+
+    /// Refuses a token that lacks it.
+    pub fn check(self, accessor: AccessorId, authorizer: &Authorizer) -> Result<(), HttpError> {
+        if self.is_given(authorizer) { Ok(()) } else { Err(self.refusal(Some((accessor, authorizer)))) }
+    }
+
+    /// The refusal of a token, or of whoever showed none.
+    fn refusal(self, token: Option<(AccessorId, &Authorizer)>) -> HttpError {
+        if self == Self::AnyToken {
+            return HttpError::PermissionDenied("anonymous token: this request needs a token".into());
+        }
+        let who = match token {
+            None | Some((AccessorId::ANONYMOUS, _)) => "anonymous token".into(),
+            Some((accessor, _)) => format!("token with AccessorID '{accessor}'"),
+        };
+        let (permission, on) = self.words();
+        let is_service = matches!(
+            self,
+            Self::ServiceRead(_) | Self::ServiceWrite(_) | Self::IntentionRead(_) | Self::IntentionWrite(_)
+        );
+        let qualifier = |on| token.filter(|_| is_service).map_or("", |(_, authorizer)| authorizer.qualifier(on));
+        let on = on.map(|on| format!(" on \"{}{}\"", qualifier(on), Given::new(on))).unwrap_or_default();
+        HttpError::PermissionDenied(format!("{who} lacks permission '{permission}'{on}"))
+    }
+}
+
+/// Who asks.
+#[derive(Clone, Debug)]
+pub enum Caller {
+    /// Nobody showed a token, and the anonymous token has no rights.
+    Anonymous,
+    /// The token that belongs to the secret; the anonymous one, if it has rights and nobody showed another.
+    Token(Arc<Token>),
+}
+
+impl Caller {
+    /// Finds out who asks. A secret that is nobody's is an error, not the anonymous token.
+    pub fn identify(secret: Option<&PresentedSecret>, state: &State, now: Timestamp) -> Result<Self, HttpError> {
+        let Some(secret) = secret else {
+            let anonymous = state.acl().token(AccessorId::ANONYMOUS, now);
+            // Once it was written it stays there, also without a policy.
+            let anonymous = anonymous.filter(|token| state.authorizer(token).allows_something());
+            return Ok(anonymous.map_or(Self::Anonymous, |token| Self::Token(token.clone())));
+        };
+        let secret = secret.as_uuid().filter(|secret| !secret.is_nil()).ok_or(HttpError::AclNotFound)?;
+        let digest = secret_digest(&secret);
+        let token = state.acl().token_of_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
+        // The lookup's time depends on the digest, which nobody can choose; the last word is in constant time.
+        let is_equal = bool::from(token.secret.0.ct_eq(&digest.0));
+        if is_equal { Ok(Self::Token(token.clone())) } else { Err(HttpError::AclNotFound) }
+    }
+
+    /// Refuses who lacks the right.
+    pub fn expect(&self, need: Need<'_>, state: &State) -> Result<(), HttpError> {
+        match self {
+            Self::Anonymous => Err(need.refusal(None)),
+            Self::Token(token) => need.check(token.accessor, &state.authorizer(token)),
+        }
+    }
+
+    /// The token, where the route asks for one.
+    pub fn token(&self) -> Result<&Arc<Token>, HttpError> {
+        match self {
+            Self::Anonymous => Err(Need::AnyToken.refusal(None)),
+            Self::Token(token) => Ok(token),
+        }
+    }
+
+    /// The token's public id.
+    pub fn accessor(&self) -> Option<AccessorId> {
+        match self {
+            Self::Anonymous => None,
+            Self::Token(token) => Some(token.accessor),
+        }
+    }
+}
+
+/// The namespace that a request is about: the one that it names, else that of the caller's token.
+pub(crate) fn namespace_of(parameters: &Parameters, state: &State, now: Timestamp) -> Name {
+    let of_token = || {
+        let secret = parameters.secret.as_ref()?.as_uuid()?;
+        let token = state.acl().token_of_secret(&secret_digest(&secret), now)?;
+        Some(state.namespace_of(token))
+    };
+    parameters.namespace.clone().or_else(of_token).unwrap_or_else(Name::default_namespace)
+}
+
+/// Where and when a right is looked at, and how old what is known of the primary's tokens may be then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment<'a> {
+    /// The name of the machine that is asked.
+    pub node: &'a Name,
+    /// The log's time.
+    pub now: Timestamp,
+    /// How long ago a secondary may have heard the primary; `None`: any time.
+    pub token_staleness_max: Option<Duration>,
+}
+
+impl Right {
+    /// Finds out who asks and refuses who lacks this right.
+    pub fn check(
+        self,
+        parameters: &Parameters,
+        namespace: &Name,
+        variable: &Variable,
+        state: &State,
+        moment: Moment<'_>,
+    ) -> Result<Caller, HttpError> {
+        let here = Name::default_namespace();
+        let need = Need::of(self, variable, moment.node, [&here, namespace])?;
+        let need = match need {
+            None => return Ok(Caller::Anonymous),
+            Some(Need::AclRead(_)) if self == Self::AclReadWithin && parameters.is_of_every_namespace => {
+                Need::AclReadSomewhere
+            }
+            Some(need) => need,
+        };
+        let caller = Caller::identify(parameters.secret.as_ref(), state, moment.now)?;
+        if let Caller::Token(token) = &caller
+            && state.is_stale(token, moment.now, moment.token_staleness_max)
+        {
+            return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
+        }
+        caller.expect(need, state)?;
+        Ok(caller)
+    }
+}

@@ -1,0 +1,82 @@
+//! DNS rebinding: a page in a browser on this machine gives its own name this machine's address, and reads here as if that were its own
+//! site. What it asks carries the page's name, which no client of this machine uses.
+
+use std::net::SocketAddr;
+
+use axum::http::{HeaderMap, Method, Uri, header, uri::Authority};
+use carrack_authority::redacted::Given;
+
+use crate::http::error::HttpError;
+
+/// Refuses a request without a token that was sent to another name than this machine's: an address, `localhost`, `node` and `configured`
+/// are its own.
+pub(crate) fn refuse_foreign_name(
+    uri: &Uri,
+    headers: &HeaderMap,
+    node: &str,
+    configured: &[String],
+) -> Result<(), HttpError> {
+    let sent_to = || headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<Authority>().ok());
+    let Some(authority) = uri.authority().cloned().or_else(sent_to) else { return Ok(()) };
+    let host = authority.host().trim_end_matches('.');
+    let is_address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok();
+    let mut own = ["localhost", node].into_iter().chain(configured.iter().map(String::as_str));
+    let is_below_localhost = host.to_ascii_lowercase().ends_with(".localhost");
+    if host.is_empty() || is_address || is_below_localhost || own.any(|own| own.eq_ignore_ascii_case(host)) {
+        return Ok(());
+    }
+    Err(HttpError::PermissionDenied(format!(
+        "a request without a token was sent to `{}`, which is not known as a name of this machine. If it is one, add it to \
+         listen.http_names (`--http-name`); else ask by the address 127.0.0.1",
+        Given::new(host)
+    )))
+}
+
+/// Whether the peer is on this machine.
+pub(crate) fn is_loopback(peer: SocketAddr) -> bool {
+    peer.ip().to_canonical().is_loopback()
+}
+
+/// A page in a browser on this machine must not write here, under whatever name it reaches the listener (DNS rebinding).
+pub(crate) fn refuse_web_pages(method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
+    if *method == Method::GET || !headers.contains_key(header::ORIGIN) {
+        return Ok(());
+    }
+    Err(HttpError::PermissionDenied("requests from web pages (those with an `Origin`) may not write".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_taken(host: &str) -> bool {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::HOST, host.parse().unwrap());
+        let configured = ["consul.example.org".to_owned()];
+        refuse_foreign_name(&Uri::from_static("/v1/status/leader"), &headers, "web-1", &configured).is_ok()
+    }
+
+    #[test]
+    fn only_names_of_this_machine_are_taken() {
+        for own in [
+            "127.0.0.1:8500",
+            "[::1]:8500",
+            "localhost",
+            "LocalHost.:8500",
+            "a.localhost",
+            "Web-1:8500",
+            "consul.example.org",
+        ] {
+            assert!(is_taken(own), "{own}");
+        }
+        for foreign in ["page.example:8500", "127.0.0.1.page.example", "localhost.page.example", "web-1.page.example"] {
+            assert!(!is_taken(foreign), "{foreign}");
+        }
+        let of_http_2 = Uri::from_static("http://page.example:8500/v1/status/leader");
+        assert!(refuse_foreign_name(&of_http_2, &HeaderMap::new(), "a", &[]).is_err());
+        assert!(
+            refuse_foreign_name(&Uri::from_static("/"), &HeaderMap::new(), "a", &[]).is_ok(),
+            "no browser leaves it out"
+        );
+    }
+}

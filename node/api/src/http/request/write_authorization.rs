@@ -1,0 +1,164 @@
+//! Authorizes every command that an HTTP handler proposes, against the object that the command changes.
+//!
+//! A route's permission is checked in the namespace that the request names, which need not be the object's. [`Call::propose`] is the only
+//! way from a handler to the log, and it calls [`authorize`] first, so a mistake in a handler cannot cross a namespace boundary.
+//!
+//! [`Call::propose`]: super::call::Call::propose
+
+use carrack_authority::{
+    Command, State,
+    acl::{Role, Token},
+    id::Revision,
+    spiffe::Name,
+    time::Timestamp,
+};
+
+use super::authorization::{Caller, Need, Right};
+use crate::http::error::HttpError;
+
+/// What to do with an authorized command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Propose,
+    /// The command deletes an object that does not exist, so there is no namespace to authorize it against. It must not be proposed: an
+    /// object with that ID could be created in any namespace before the command commits.
+    NothingToDelete,
+}
+
+/// Checks that `caller`, admitted by a route that requires `right`, may propose `command` on `state`.
+pub(crate) fn authorize(command: &Command, right: Right, caller: &Caller, state: &State) -> Result<Verdict, HttpError> {
+    let require = |need: Need<'_>| caller.expect(need, state);
+    let require_acl_write = |namespace: &str| require(Need::AclWrite(&parse_namespace(namespace)?));
+    let require_for_token = |token: &Token| require(Need::AclWrite(&state.namespace_of(token)));
+    // Expired tokens count too: they become valid again if the cluster time is set back.
+    let stored_token = |accessor| state.acl().token(accessor, Timestamp::EPOCH);
+    match command {
+        // These routes take no token. Their handlers verify another credential: the bootstrap secret, or a platform's JWT.
+        Command::BootstrapAcl { .. } if right == Right::Public => {}
+        Command::PutToken { expected, token }
+            if right == Right::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
+        Command::PutToken { expected, token } => {
+            require_for_token(token)?;
+            // With revision zero, the state machine refuses to replace an existing token.
+            if let Some(stored) = stored_token(token.accessor).filter(|_| *expected != Revision::default()) {
+                require_for_token(stored)?;
+            }
+        }
+        // The state machine always refuses to delete a reserved ID.
+        Command::DeleteToken { accessor } if accessor.is_reserved() => {}
+        Command::DeletePolicy { policy } if policy.is_reserved() => {}
+        Command::DeleteToken { accessor } => match stored_token(*accessor) {
+            // Logout.
+            Some(token) if token.auth_method.is_some() && caller.accessor() == Some(*accessor) => {}
+            Some(token) => require_for_token(token)?,
+            None => {
+                return nothing_to_delete(state, "a token that holds in every datacenter (one that is not `Local`)");
+            }
+        },
+        Command::PutPolicy { policy, .. } => {
+            require_acl_write(policy.namespace())?;
+            if let Some(stored) = state.acl().policy(policy.id) {
+                require_acl_write(stored.namespace())?;
+            }
+        }
+        Command::DeletePolicy { policy } => match state.acl().policy(*policy) {
+            Some(stored) => require_acl_write(stored.namespace())?,
+            None => return nothing_to_delete(state, "a policy"),
+        },
+        Command::PutRole { role, .. } => {
+            let stored = state.acl().role(role.id).map(|stored| &**stored);
+            for version in std::iter::once(&**role).chain(stored) {
+                require_for_role(version, caller, state)?;
+            }
+            // A namespace's default policies and roles belong to `default`.
+            if role.of_namespace.is_some() && !has_same_defaults(role, stored) {
+                require(Need::AclWrite(&Name::default_namespace()))?;
+            }
+        }
+        Command::DeleteRole { role } => match state.acl().role(*role) {
+            Some(stored) => require_for_role(stored, caller, state)?,
+            None => return nothing_to_delete(state, "a role"),
+        },
+        Command::PutIntention { intention, .. } => require(Need::IntentionWrite(&intention.destination))?,
+        Command::PutServiceIntentions { destination, intentions, .. } => {
+            for destination in std::iter::once(destination).chain(intentions.iter().map(|row| &row.destination)) {
+                require(Need::IntentionWrite(destination))?;
+            }
+        }
+        Command::DeleteIntention { destination, .. } | Command::DeleteServiceIntentions { destination, .. } => {
+            require(Need::IntentionWrite(destination))?;
+        }
+        Command::PutAuthMethod { .. }
+        | Command::DeleteAuthMethod { .. }
+        | Command::PutBindingRule { .. }
+        | Command::DeleteBindingRule { .. } => require(Need::AclWrite(&Name::default_namespace()))?,
+        // Everything else, including any command added later, changes the datacenter as a whole.
+        _ => require(Need::OperatorWrite)?,
+    }
+    Ok(Verdict::Propose)
+}
+
+/// A namespace is stored as a role, but has a permission of its own.
+fn require_for_role(role: &Role, caller: &Caller, state: &State) -> Result<(), HttpError> {
+    let namespace = parse_namespace(role.namespace())?;
+    let need = if role.of_namespace.is_some() { Need::NamespaceWrite(&namespace) } else { Need::AclWrite(&namespace) };
+    caller.expect(need, state)
+}
+
+fn has_same_defaults(namespace: &Role, stored: Option<&Role>) -> bool {
+    let defaults = |role: &Role| {
+        (role.policies.clone(), role.of_namespace.as_ref().map(|record| record.roles.clone()).unwrap_or_default())
+    };
+    defaults(namespace) == stored.map(defaults).unwrap_or_default()
+}
+
+/// A secondary may not have replicated the object yet, so the primary decides.
+fn nothing_to_delete(state: &State, what: &str) -> Result<Verdict, HttpError> {
+    state.only_in_primary(what)?;
+    Ok(Verdict::NothingToDelete)
+}
+
+/// Parses the namespace of a stored object. An invalid name is an error: falling back to `default` would check the wrong permission.
+pub(crate) fn parse_namespace(name: &str) -> Result<Name, HttpError> {
+    Name::parse_namespace(name).map_err(|error| HttpError::Internal(format!("a stored object is invalid: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use carrack_authority::acl::{AccessorId, PolicyId};
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn token(policies: Vec<PolicyId>) -> Token {
+        Token { accessor: AccessorId(Uuid::from_u128(1000)), policies, ..Token::anonymous() }
+    }
+
+    #[test]
+    fn a_handler_cannot_propose_what_the_caller_may_not_write() {
+        let state = State::default();
+        let weak = Caller::Token(Arc::new(token(Vec::new())));
+        let management = Caller::Token(Arc::new(token(vec![PolicyId::GLOBAL_MANAGEMENT])));
+        for command in [
+            Command::PutToken { expected: Revision::default(), token: Token::anonymous() },
+            Command::DeleteBindingRule { id: Uuid::from_u128(1001) },
+            Command::SetHalt { halted: true },
+        ] {
+            for (right, caller) in [(Right::AclWriteWithin, &weak), (Right::Public, &Caller::Anonymous)] {
+                let verdict = authorize(&command, right, caller, &state);
+                assert!(matches!(verdict, Err(HttpError::PermissionDenied(_))), "{command:?}: {verdict:?}");
+            }
+            assert_eq!(authorize(&command, Right::AnyToken, &management, &state), Ok(Verdict::Propose));
+        }
+    }
+
+    #[test]
+    fn deleting_a_missing_object_is_not_proposed() {
+        let caller = Caller::Token(Arc::new(token(Vec::new())));
+        let command = Command::DeleteToken { accessor: AccessorId(Uuid::from_u128(1001)) };
+        let verdict = authorize(&command, Right::AclWriteWithin, &caller, &State::default());
+        assert_eq!(verdict, Ok(Verdict::NothingToDelete));
+    }
+}

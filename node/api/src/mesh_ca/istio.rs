@@ -1,0 +1,100 @@
+//! The CA of Istio (`istio.v1.auth.IstioCertificateService`), for proxies whose `caAddress` leads here.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State,
+    root::{Ca, RootPhase},
+    spiffe::{Identity, Name, SpiffeId, SpiffePath},
+    x509::{csr::CSR_BYTES_MAX, pem},
+};
+use carrack_daemon::server::{context::Context, issuance::service::IssueError};
+use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
+use carrack_proto::istio::{
+    IstioCertificateRequest, IstioCertificateResponse,
+    istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
+};
+use tonic::{Request, Response, Status};
+
+use super::{Refusal, Reviewer};
+use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
+
+/// The audience of the tokens that Istio's injector has Kubernetes make.
+const AUDIENCE: &str = "istio-ca";
+/// How the metadata of a request begins to show a token.
+const BEARER: &str = "Bearer ";
+
+/// Certifies proxies.
+pub struct Proxies(Reviewer);
+
+/// The service of the listener.
+pub fn service(context: Arc<Context>, mesh: Arc<Mesh>) -> IstioCertificateServiceServer<Proxies> {
+    let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
+    IstioCertificateServiceServer::new(Proxies(reviewer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+impl IstioCertificateService for Proxies {
+    rpcs! {
+        Proxies:
+        create_certificate(IstioCertificateRequest) -> IstioCertificateResponse;
+    }
+}
+
+impl Proxies {
+    async fn create_certificate(
+        &self,
+        request: Request<IstioCertificateRequest>,
+    ) -> Result<Response<IstioCertificateResponse>, Status> {
+        let shown = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
+        let token = shown.and_then(|value| value.strip_prefix(BEARER)).map(|token| token.trim().to_owned());
+        let token = token.ok_or_else(|| refused("the metadata has no `authorization: Bearer` with a token"))?;
+        let IstioCertificateRequest { csr, validity_duration } = request.into_inner();
+        let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_BYTES_MAX * 3 / 2);
+        let csr = csr.map_err(|error| Status::invalid_argument(format!("CSR signing error ({error})")))?;
+        let reviewed = self.0.review(&token).await.map_err(|refusal| match refusal {
+            Refusal::Token(why) => refused(&why),
+            Refusal::Unavailable(why) => Status::unavailable(why),
+        })?;
+        let identity = self.identity(&reviewed.account)?;
+        // Without a wish, and with one that makes no sense, the CA's own life counts.
+        let life = u64::try_from(validity_duration).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
+        let issued = self.0.issue(&reviewed, identity, csr.as_bytes().to_vec(), life).await;
+        let issued = issued.map_err(|error| of_issue(&error))?;
+        let chain = std::iter::once(&issued.certificate).chain(&issued.chain);
+        let mut cert_chain: Vec<String> = chain.map(|der| pem::encode(pem::CERTIFICATE, der)).collect();
+        cert_chain.push(roots(&self.0.context.replica.state().state));
+        Ok(Response::new(IstioCertificateResponse { cert_chain }))
+    }
+}
+
+impl Proxies {
+    fn identity(&self, account: &Account) -> Result<Identity, Status> {
+        let name = |what, text| Name::parse(what, text).map_err(|error| Status::invalid_argument(error.to_string()));
+        let (namespace, account) = (name("namespace", &account.namespace)?, name("service account", &account.name)?);
+        let trust_domain = self.0.context.identity.trust_domain.clone();
+        Ok(Identity::Spiffe(SpiffeId { trust_domain, path: SpiffePath::Account { namespace, account } }))
+    }
+}
+
+/// The roots to trust, the active one first: proxies take the last text of the chain for all of them, and some of them read one root alone.
+fn roots(state: &State) -> String {
+    let mut roots = state.roots(Ca::Mesh).bundle();
+    roots.sort_by_key(|root| root.phase != RootPhase::Active);
+    pem::encode_certificates(roots.iter().map(|root| &root.made.certificate))
+}
+
+/// Istio's code and words for who is not known.
+fn refused(why: &str) -> Status {
+    Status::unauthenticated(format!("request authenticate failure: {why}"))
+}
+
+fn of_issue(error: &IssueError) -> Status {
+    let text = error.to_string();
+    match error {
+        IssueError::CallerMistake(_) | IssueError::CsrRefused(_) | IssueError::OtherIdentity { .. } => {
+            Status::invalid_argument(text)
+        }
+        IssueError::PermissionDenied { .. } | IssueError::ForeignDnsName(_) => Status::permission_denied(text),
+        _ => Status::unavailable(text),
+    }
+}

@@ -1,0 +1,99 @@
+//! The identity service of Linkerd (`io.linkerd.proxy.identity.Identity`), with its codes.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{spiffe::Identity, x509::dns_name::DnsName};
+use carrack_daemon::server::{
+    context::Context,
+    issuance::{linkerd_identity::Linkerd, service::IssueError},
+};
+use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
+use carrack_proto::linkerd::{
+    CertifyRequest, CertifyResponse, Timestamp,
+    identity_server::{Identity as Service, IdentityServer},
+};
+use tonic::{Request, Response, Status};
+
+use super::{Refusal, Reviewer};
+use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
+
+/// The audience of the tokens that Linkerd's injector has Kubernetes make.
+const AUDIENCE: &str = "identity.l5d.io";
+/// How long a proxy's certificate lives at most: as Linkerd's own.
+const LIFE: Duration = Duration::from_secs(86_400);
+
+/// Certifies proxies.
+pub struct Proxies {
+    reviewer: Reviewer,
+    linkerd: Arc<Linkerd>,
+}
+
+/// The service of the listener.
+pub fn service(context: Arc<Context>, linkerd: Arc<Linkerd>, mesh: Arc<Mesh>) -> IdentityServer<Proxies> {
+    let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
+    IdentityServer::new(Proxies { reviewer, linkerd }).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+impl Service for Proxies {
+    rpcs! {
+        Proxies:
+        certify(CertifyRequest) -> CertifyResponse;
+    }
+}
+
+impl Proxies {
+    async fn certify(&self, request: Request<CertifyRequest>) -> Result<Response<CertifyResponse>, Status> {
+        let CertifyRequest { identity, token, certificate_signing_request: csr } = request.into_inner();
+        let lacks = [
+            (identity.is_empty(), "missing identity"),
+            (token.is_empty(), "missing token"),
+            (csr.is_empty(), "missing certificate signing request"),
+        ];
+        if let Some((_, what)) = lacks.into_iter().find(|(is_missing, _)| *is_missing) {
+            return Err(Status::invalid_argument(what));
+        }
+        let token = std::str::from_utf8(&token).map_err(|_| Status::invalid_argument("the token is no text"))?;
+        let reviewed = self.reviewer.review(token.trim()).await.map_err(|refusal| match refusal {
+            Refusal::Token(why) => {
+                Status::failed_precondition(format!("authentication token could not be authenticated: {why}"))
+            }
+            Refusal::Unavailable(why) => Status::unavailable(why),
+        })?;
+        let name = self.name(&reviewed.account)?;
+        if name.as_str() != identity {
+            let text = "requested identity did not match provided token";
+            return Err(Status::failed_precondition(format!("{text}: requested={identity}; found={name}")));
+        }
+        let name = name.into_linkerd().map_err(|error| Status::internal(error.to_string()))?;
+        let issued = self.reviewer.issue(&reviewed, Identity::LinkerdDns(name), csr.to_vec(), Some(LIFE)).await;
+        let issued = issued.map_err(|error| of_issue(&error))?;
+        let ends = i64::try_from(issued.issuance.not_after.0 / 1000);
+        let seconds = ends.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(CertifyResponse {
+            leaf_certificate: issued.certificate.as_bytes().to_vec().into(),
+            intermediate_certificates: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
+            valid_until: Some(Timestamp { seconds, nanos: 0 }),
+        }))
+    }
+}
+
+impl Proxies {
+    fn name(&self, account: &Account) -> Result<DnsName, Status> {
+        let trust_domain = self.reviewer.context.identity.trust_domain.as_str();
+        let name = self.linkerd.name(&account.name, &account.namespace, trust_domain);
+        // With a dot in it, the account's name would read as another account of another namespace.
+        let name = name.ok().filter(|_| !account.name.contains('.'));
+        name.ok_or_else(|| Status::invalid_argument(format!("Not a label: {}", account.name)))
+    }
+}
+
+fn of_issue(error: &IssueError) -> Status {
+    let text = error.to_string();
+    match error {
+        IssueError::CallerMistake(_) | IssueError::CsrRefused(_) | IssueError::OtherIdentity { .. } => {
+            Status::invalid_argument(text)
+        }
+        IssueError::PermissionDenied { .. } | IssueError::ForeignDnsName(_) => Status::failed_precondition(text),
+        _ => Status::unavailable(text),
+    }
+}

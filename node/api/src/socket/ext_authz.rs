@@ -1,0 +1,249 @@
+//! Envoy's external authorisation: whether a connection, or a request, may reach the service whose proxy asks. Intentions decide, L7 ones too,
+//! by what the agent knows.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use carrack_authority::{
+    intention::{
+        Authorized, ClientId, Ground, Request as HttpLook,
+        claims::{Claim, VerifiedClaims},
+    },
+    spiffe::{Name, TrustDomain},
+};
+use carrack_daemon::proxy::{AGAIN, SERVICE};
+use carrack_proto::envoy_auth::{
+    AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, HeaderValue, HeaderValueOption, HttpRequest,
+    HttpStatus, Metadata, OkHttpResponse, Status as Verdict, Struct, Value, authorization_server, value::Kind,
+};
+use tonic::{Code, Request, Response, Status};
+
+use super::{caller_of, identities::Identities};
+use crate::{http::intention::authorize::Question, rpcs::rpcs};
+
+/// Where Envoy's filter for JWTs leaves what it has verified, by provider.
+const VERIFIED_JWTS: &str = "envoy.filters.http.jwt_authn";
+/// Where Envoy passes on the chain that the client has shown.
+const CLIENT_CERTIFICATE: &str = "x-forwarded-client-cert";
+/// Envoy's number for a header that takes the place of another.
+const IN_PLACE: i32 = 2;
+/// What a client that is denied reads: no names.
+const DENIED: &str = "access denied: no intention allows it\n";
+/// The response if the client's certificate was refused before any intention was considered.
+const UNTRUSTED: &str = "access denied: the client certificate is not trusted\n";
+
+pub(super) struct Authorization(Arc<Identities>);
+
+impl Authorization {
+    pub(super) fn new(identities: Arc<Identities>) -> Self {
+        Self(identities)
+    }
+}
+
+/// The service that is reached: the one that the filter's configuration names, else that of Envoy's own certificate, else the only one that the
+/// proxy may be.
+fn target(attributes: &AttributeContext, own: &[Name], ours: &TrustDomain) -> Result<Name, Status> {
+    let named = attributes.context_extensions.get(SERVICE).map(|text| Name::parse_service("service", text));
+    if let Some(named) = named {
+        return named.map_err(|error| Status::invalid_argument(format!("{SERVICE} of the filter: {error}")));
+    }
+    let certificate = attributes.destination.as_ref().and_then(|peer| ClientId::parse(&peer.principal, ours).ok());
+    match (certificate.as_ref().and_then(ClientId::service), own) {
+        (Some(service), _) => Ok(service.clone()),
+        (_, [only]) => Ok(only.clone()),
+        _ => Err(Status::invalid_argument(format!(
+            "which service is reached is not known: name it as `{SERVICE}` in the context_extensions of the filter"
+        ))),
+    }
+}
+
+/// Text in URL encoding; `None`: it is none.
+fn decoded(text: &str) -> Option<String> {
+    let mut bytes = text.bytes();
+    let mut found = Vec::with_capacity(text.len());
+    while let Some(byte) = bytes.next() {
+        found.push(match byte {
+            b'%' => {
+                let digits = [bytes.next()?, bytes.next()?];
+                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
+            }
+            byte => byte,
+        });
+    }
+    String::from_utf8(found).ok()
+}
+
+/// The chain that the client has shown: its certificate as Envoy passes it on, and what is above it where a header says that. A client can
+/// write that header too, so it counts only if it begins with the certificate. Also returns whether the header supplied the whole chain.
+fn shown_chain(certificate: &str, headers: &[(String, String)]) -> Option<(String, bool)> {
+    let leaf = decoded(certificate).filter(|leaf| !leaf.is_empty())?;
+    let noted = headers.iter().rev().find(|(name, _)| name == CLIENT_CERTIFICATE);
+    let chain = noted.and_then(|(_, noted)| decoded(noted.rsplit_once("Chain=\"")?.1.split_once('"')?.0));
+    Some(chain.filter(|chain| chain.starts_with(leaf.trim_end())).map_or((leaf, false), |chain| (chain, true)))
+}
+
+/// The request's headers, including `:authority`, under which Envoy sends `Host`.
+fn headers(http: &HttpRequest) -> Vec<(String, String)> {
+    let raw = http.header_map.iter().flat_map(|map| &map.headers).map(|header| {
+        let value = if header.raw_value.is_empty() {
+            header.value.clone()
+        } else {
+            // What is no text has a character that no permission fits.
+            String::from_utf8_lossy(&header.raw_value).into_owned()
+        };
+        (header.key.clone(), value)
+    });
+    let merged = http.headers.iter().map(|(name, value)| (name.clone(), value.clone()));
+    let host = (!http.host.is_empty()).then(|| (":authority".to_owned(), http.host.clone()));
+    raw.chain(merged).chain(host).collect()
+}
+
+fn claim(value: &Value) -> Claim {
+    match &value.kind {
+        Some(Kind::StringValue(text)) => Claim::Text(text.clone()),
+        Some(Kind::ListValue(list)) => Claim::List(list.values.iter().map(claim).collect()),
+        Some(Kind::StructValue(members)) => Claim::Object(claims(members)),
+        _ => Claim::Other,
+    }
+}
+
+fn claims(members: &Struct) -> BTreeMap<String, Claim> {
+    members.fields.iter().map(|(name, value)| (name.clone(), claim(value))).collect()
+}
+
+/// What Envoy has verified of the request's JWTs.
+fn verified(metadata: Option<&Metadata>) -> VerifiedClaims {
+    metadata.and_then(|metadata| metadata.filter_metadata.get(VERIFIED_JWTS)).map(claims).unwrap_or_default()
+}
+
+/// The program behind the proxy reads who its client is, without the chain that the agent has needed.
+fn without_chain(client: &ClientId) -> OkHttpResponse {
+    let header =
+        HeaderValue { key: CLIENT_CERTIFICATE.into(), value: format!("URI={client}"), ..HeaderValue::default() };
+    OkHttpResponse { headers: vec![HeaderValueOption { header: Some(header), append_action: IN_PLACE }] }
+}
+
+fn answer(Authorized { is_allowed, ground, reason }: Authorized, ok_response: Option<OkHttpResponse>) -> CheckResponse {
+    let noted = Value { kind: Some(Kind::StringValue(reason.clone())) };
+    let dynamic_metadata = Some(Struct { fields: BTreeMap::from([("reason".to_owned(), noted)]) });
+    if is_allowed {
+        let status = Some(Verdict::default());
+        return CheckResponse { status, denied_response: None, ok_response, dynamic_metadata };
+    }
+    let is_untrusted = matches!(ground, Ground::Revoked | Ground::RevokedIssuer | Ground::Certificate);
+    let body = if is_untrusted { UNTRUSTED } else { DENIED }.into();
+    CheckResponse {
+        status: Some(Verdict { code: Code::PermissionDenied.into(), message: reason }),
+        denied_response: Some(DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), body }),
+        ok_response: None,
+        dynamic_metadata,
+    }
+}
+
+impl authorization_server::Authorization for Authorization {
+    rpcs! {
+        Authorization:
+        check(CheckRequest) -> CheckResponse;
+    }
+}
+
+impl Authorization {
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        let caller = caller_of(&request)?;
+        let asked = request.into_inner().attributes.unwrap_or_default();
+        let edge = &self.0.edge;
+        if let Some(reason) = edge.followed.not_fresh().or_else(|| edge.too_stale()) {
+            return Err(Status::unavailable(reason));
+        }
+        let (secret, rights) = self.0.rights(&caller).await?;
+        let ours = &edge.identity.trust_domain;
+        let target = target(&asked, rights.authorizer.services(), ours)?;
+        if !rights.authorizer.service_write(&target) {
+            return Err(Status::permission_denied(format!("this program ({caller}) is not the service {target}")));
+        }
+        let peer = asked.source.unwrap_or_default();
+        let client = match ClientId::parse(&peer.principal, ours) {
+            Ok(client) => client,
+            Err(error) => {
+                let message = format!("the client's certificate names no identity of a mesh: {error}");
+                let denied = DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), body: DENIED.into() };
+                let status = Some(Verdict { code: Code::PermissionDenied.into(), message });
+                let denied = CheckResponse { status, denied_response: Some(denied), ..CheckResponse::default() };
+                return Ok(Response::new(denied));
+            }
+        };
+        let http = asked.request.unwrap_or_default().http;
+        let headers = http.as_ref().map(headers).unwrap_or_default();
+        let (chain, is_whole_chain) = shown_chain(&peer.certificate, &headers).unzip();
+        let is_noted = headers.iter().any(|(name, _)| name == CLIENT_CERTIFICATE);
+        let shortened = is_noted.then(|| without_chain(&client));
+        let question = Question::of_connection(target, client, chain.as_deref(), is_whole_chain == Some(true));
+        let question = question.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let look = http.as_ref().map(|http| {
+            let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+            HttpLook::new(&http.method, &http.path, headers, verified(asked.metadata_context.as_ref()))
+        });
+        let told = edge.told_of(&question, Some(secret)).await;
+        let told = told.map_err(|error| Status::unavailable(error.to_string()))?;
+        // What was waited for took its time: a token that has ended meanwhile asks nothing.
+        if edge.followed.of_accessor(rights.accessor).is_none() {
+            return Err(Status::unavailable("the token of this program has just ended: ask again"));
+        }
+        let answered = edge.decide(&question, &told, look.as_ref());
+        let answered = answered.ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
+        if !asked.context_extensions.contains_key(AGAIN) {
+            edge.see(&question, &answered);
+        }
+        Ok(Response::new(answer(answered, shortened)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_proto::envoy_auth::{HeaderMap, Peer};
+
+    use super::*;
+
+    #[test]
+    fn a_chain_counts_if_it_begins_with_the_certificate_that_envoy_has_seen() {
+        let noted = |text: &str| vec![(CLIENT_CERTIFICATE.to_owned(), text.to_owned())];
+        let text = r#"Chain="forged";URI=spiffe://td/a,By=spiffe://td/b;Chain="leaf%0Aissuer%0A";URI=spiffe://td/c"#;
+        assert_eq!(shown_chain("leaf%0A", &noted(text)), Some(("leaf\nissuer\n".into(), true)));
+        assert_eq!(shown_chain("other%0A", &noted(text)), Some(("other\n".into(), false)));
+        assert_eq!(shown_chain("leaf%0A", &noted("URI=spiffe://td/a")), Some(("leaf\n".into(), false)));
+        assert_eq!(shown_chain("", &noted(text)), None);
+        assert_eq!(decoded("a%2"), None);
+        assert_eq!(decoded("a%zz"), None);
+    }
+
+    #[test]
+    fn headers_are_asked_for_as_they_came() {
+        let header = |key: &str, value: &str| HeaderValue {
+            key: key.into(),
+            value: String::new(),
+            raw_value: value.as_bytes().to_vec().into(),
+        };
+        let map = HeaderMap { headers: vec![header(":authority", "a"), header("x-a", "1"), header("x-a", "2")] };
+        let http = HttpRequest { header_map: Some(map), ..HttpRequest::default() };
+        let own = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+        assert_eq!(headers(&http), [own(":authority", "a"), own("x-a", "1"), own("x-a", "2")]);
+    }
+
+    #[test]
+    fn the_service_is_named_by_the_filter_the_certificate_or_the_rule() {
+        let name = |text: &str| Name::parse_service("service", text).unwrap();
+        let ours = "example.org".parse().unwrap();
+        let target = |attributes: &AttributeContext, own: &[Name]| target(attributes, own, &ours);
+        let presenting = |trust_domain: &str| {
+            let principal = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/api");
+            AttributeContext { destination: Some(Peer { principal, ..Peer::default() }), ..AttributeContext::default() }
+        };
+        assert_eq!(target(&presenting("example.org"), &[name("web")]).unwrap(), name("api"));
+        assert_eq!(target(&presenting("partner.test"), &[name("web")]).unwrap(), name("web"));
+        let none = AttributeContext::default();
+        assert_eq!(target(&none, &[name("web")]).unwrap(), name("web"));
+        assert!(target(&none, &[name("web"), name("api")]).unwrap_err().message().contains(SERVICE));
+        let mut named = AttributeContext::default();
+        named.context_extensions.insert(SERVICE.into(), "team-a/web".into());
+        assert_eq!(target(&named, &[name("web")]).unwrap(), name("team-a/web"));
+    }
+}

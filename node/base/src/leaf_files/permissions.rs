@@ -1,0 +1,176 @@
+//! Who may read the files: their owner and their mode. The key is among them, so that nobody else may, whatever is asked for.
+
+use std::{fmt, io, os::unix::fs::chown, path::Path, str::FromStr};
+
+use carrack_authority::redacted::Given;
+use zeroize::Zeroizing;
+
+use crate::input_file::read_text_blocking;
+
+/// The users and groups of this machine, as text.
+const USERS: &str = "/etc/passwd";
+const GROUPS: &str = "/etc/group";
+/// The longest of these that is read.
+const ACCOUNTS_BYTES_MAX: usize = 64 << 20;
+/// What no file with a key gives to anybody: to run it, to write it as a group, and anything at all to others.
+const NEVER: u32 = 0o137;
+const OWNER_READS: u32 = 0o400;
+
+/// An owner or a mode that cannot be.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadAccess {
+    /// No such user or group.
+    #[error("`{name}` is neither a number nor in {file}: give the number of a {what} that another directory knows")]
+    Unknown {
+        /// What was looked for.
+        what: &'static str,
+        /// Its name.
+        name: String,
+        /// Where.
+        file: &'static str,
+    },
+    /// The mode is none that a key may have.
+    #[error(
+        "a file with a key in it has the mode 0600, 0400, 0640 or 0440: others than its owner and group never read it"
+    )]
+    Mode,
+}
+
+/// A user, and a group if one is named: `postgres`, `haproxy:tls` or `999:999`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Owner {
+    text: String,
+    user: u32,
+    group: Option<u32>,
+}
+
+impl FromStr for Owner {
+    type Err = BadAccess;
+
+    fn from_str(text: &str) -> Result<Self, BadAccess> {
+        let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
+        let group = group.map(|group| number_of("group", group, GROUPS)).transpose()?;
+        Ok(Self { text: text.into(), user: number_of("user", user, USERS)?, group })
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// The number of an account; in either file the name is the first field of a line and its number the third.
+fn number_of(what: &'static str, name: &str, file: &'static str) -> Result<u32, BadAccess> {
+    if let Ok(number) = name.parse() {
+        return Ok(number);
+    }
+    let accounts = accounts(file).unwrap_or_default();
+    let found = accounts.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        (fields.next() == Some(name) && !name.is_empty()).then(|| fields.nth(1)?.parse().ok()).flatten()
+    });
+    found.ok_or_else(|| BadAccess::Unknown { what, name: Given::new(name).to_string(), file })
+}
+
+/// The name of a user of this machine.
+pub fn user_name(number: u32) -> Option<String> {
+    name_of(number, USERS)
+}
+
+/// The name of a group.
+pub fn group_name(number: u32) -> Option<String> {
+    name_of(number, GROUPS)
+}
+
+fn name_of(number: u32, file: &'static str) -> Option<String> {
+    let number = number.to_string();
+    accounts(file).ok()?.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1) == Some(number.as_str())).then(|| name.to_owned())
+    })
+}
+
+fn accounts(file: &'static str) -> io::Result<Zeroizing<String>> {
+    read_text_blocking(Path::new(file), ACCOUNTS_BYTES_MAX)
+}
+
+/// The mode of files that hold a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mode(u32);
+
+impl Default for Mode {
+    fn default() -> Self {
+        Self(0o600)
+    }
+}
+
+impl FromStr for Mode {
+    type Err = BadAccess;
+
+    fn from_str(text: &str) -> Result<Self, BadAccess> {
+        let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).map_err(|_| BadAccess::Mode)?;
+        let is_one = mode <= 0o777 && mode & NEVER == 0 && mode & OWNER_READS != 0;
+        if is_one { Ok(Self(mode)) } else { Err(BadAccess::Mode) }
+    }
+}
+
+impl fmt::Display for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04o}", self.0)
+    }
+}
+
+/// Who owns the files, and who may read them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// The owner; `None`: whoever writes them.
+    pub owner: Option<Owner>,
+    /// The mode.
+    pub mode: Mode,
+}
+
+impl Access {
+    /// The mode of each file.
+    pub(super) fn of_files(&self) -> u32 {
+        self.mode.0
+    }
+
+    /// The mode of a directory with them: whoever may read them may look for them, and its owner may change it.
+    pub(super) fn of_directory(&self) -> u32 {
+        self.mode.0 | (self.mode.0 & 0o444) >> 2 | 0o700
+    }
+
+    /// Gives a file or directory to its owner.
+    pub(super) fn hand_over(&self, path: &Path) -> io::Result<()> {
+        self.owner.as_ref().map_or(Ok(()), |owner| chown(path, Some(owner.user), owner.group))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mode_never_opens_a_key_to_others() {
+        for (text, directory) in [("0600", 0o700), ("600", 0o700), ("0400", 0o700), ("0640", 0o750), ("0440", 0o750)] {
+            let mode: Mode = text.parse().expect("a mode");
+            assert_eq!(Access { owner: None, mode }.of_directory(), directory, "{text}");
+        }
+        for text in ["0644", "0604", "0700", "0660", "0040", "0", "", "rw", "1600", "99"] {
+            assert_eq!(text.parse::<Mode>(), Err(BadAccess::Mode), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_owner_is_a_name_of_this_machine_or_a_number() {
+        let owner = |text: &str| text.parse::<Owner>().map(|owner| (owner.user, owner.group));
+        assert_eq!(owner("root"), Ok((0, None)));
+        assert_eq!(owner("999:0"), Ok((999, Some(0))));
+        assert_eq!(owner("root:root"), Ok((0, Some(0))));
+        for text in ["", "nobody-has-this-name", "root:", ":root", "root:nobody-has-this-name"] {
+            assert!(owner(text).is_err(), "{text}");
+        }
+    }
+}

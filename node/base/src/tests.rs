@@ -1,0 +1,3 @@
+//! Test support that the `carrack` crate shares.
+
+pub(crate) mod manual_tables;

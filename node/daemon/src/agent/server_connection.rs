@@ -1,0 +1,574 @@
+//! An agent's one connection to a server: it follows the bundle and the tokens on one stream, has leaves signed beside it, and goes to
+//! another server when this one is silent, stops, has lost its leader, or cannot sign.
+
+mod failover;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use carrack_authority::{
+    acl::token::secret_digest,
+    id::{FeatureLevel, Revision},
+    intention::bounds::DESTINATION_BYTES_MAX,
+    key::Der,
+    spiffe::Name,
+};
+use carrack_base::{
+    http_date,
+    jitter::up_to_half,
+    log,
+    network::Network,
+    telemetry::metrics::Metrics,
+    tls::{
+        client::{ClientDialer, ServerRoots},
+        clock::TlsClock,
+        identity::ServerIdentity,
+        peer::PeerRefusal,
+    },
+};
+use carrack_proto::{
+    agent::{
+        FollowRequest, FollowResponse, Nothing, OwnCertificate, RenewRequest, Subscribe, agents_client::AgentsClient,
+        follow_request, follow_response::Told, subscribe,
+    },
+    convert::agent::{
+        NODE_KEY, PROCESS_KEY, READS_KEY, bundle_from_wire, intentions_from_wire, revoked_from_wire, rights_from_wire,
+    },
+};
+use carrack_raft::{error_chain::chain_of, ports::Entropy};
+use futures::{Stream, StreamExt};
+use tokio::{
+    sync::{mpsc, watch},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{
+    Code, Request, Status, Streaming,
+    metadata::{Ascii, MetadataMap, MetadataValue},
+    transport::{Channel, Endpoint},
+};
+
+use self::failover::SearchBackoff;
+use super::{
+    data_directory::Contacts,
+    log_limiter::LogLimiter,
+    state_cache::{Ask, Followed, Topic},
+};
+use crate::server::grpc_client::{connect, reason, within};
+
+/// A stream on which nothing came for this long is cut off somewhere: three times the servers' sign of life.
+const SILENT_MAX: Duration = Duration::from_secs(10);
+/// How often the connection is probed, and how long the server has to answer.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// How long a server may take to open the stream.
+const OPEN_WITHIN: Duration = Duration::from_secs(5);
+/// The first pause after every server was tried in vain; it doubles.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// The longest such pause: when a server is back, agents are, this soon.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// Questions on their way to the server.
+const ASKS_MAX: usize = 64;
+/// The number of the bundle on every stream.
+const BUNDLE: u32 = 1;
+/// The longest message of a server: the intentions of the largest destination and those of every destination, twice each while a
+/// secondary reads them anew. The rights of a token with as many policies as it may have are shorter.
+pub(super) const ANSWER_BYTES_MAX: usize = 4 * DESTINATION_BYTES_MAX + 64 * 1024;
+/// A server says about this often how far it is.
+const BEHIND_FOR: Duration = Duration::from_secs(4);
+/// What an operator does where no server is at any address that the agent knows.
+const ELSEWHERE: &str = "if the servers are elsewhere now, name one of them with --server-address HOST[:8503]";
+/// How long the agent's removal may take: what stops processes kills those that take longer than half a minute.
+const LEFT_WITHIN: Duration = Duration::from_secs(5);
+/// How long a server may take to certify the agent.
+const RENEWED_WITHIN: Duration = Duration::from_secs(20);
+
+/// An open connection to a server.
+#[derive(Clone)]
+pub(super) struct Connection {
+    server: String,
+    channel: Channel,
+}
+
+/// Where the servers are, the way to the one in use.
+pub struct Link {
+    network: Arc<dyn Network>,
+    entropy: Arc<dyn Entropy>,
+    clock: TlsClock,
+    shown: Arc<ServerIdentity>,
+    followed: Arc<Followed>,
+    metrics: Arc<Metrics>,
+    contacts: Mutex<Contacts>,
+    /// The name of this host.
+    node: String,
+    /// What this process is told from another one by that has its key.
+    process: MetadataValue<Ascii>,
+    /// Servers that an operator has named.
+    configured: Vec<String>,
+    current: watch::Sender<Option<Connection>>,
+    search_backoff: tokio::sync::Mutex<SearchBackoff>,
+    log_limiter: LogLimiter,
+    /// Counts the agent's sleeps: the stream of before is left.
+    slept: watch::Sender<u64>,
+}
+
+impl Link {
+    pub fn new(
+        network: Arc<dyn Network>,
+        entropy: Arc<dyn Entropy>,
+        clock: TlsClock,
+        shown: Arc<ServerIdentity>,
+        followed: Arc<Followed>,
+        metrics: Arc<Metrics>,
+        contacts: Contacts,
+    ) -> Self {
+        let (contacts, current, slept) = (Mutex::new(contacts), watch::Sender::new(None), watch::Sender::new(0));
+        let (node, configured) = (String::new(), Vec::new());
+        let mut number = [0; 8];
+        entropy.fill(&mut number);
+        let process = format!("{:x}", u64::from_le_bytes(number)).parse().expect("hexadecimal digits are ASCII");
+        Self {
+            network,
+            entropy,
+            clock,
+            shown,
+            followed,
+            metrics,
+            contacts,
+            node,
+            process,
+            configured,
+            current,
+            search_backoff: tokio::sync::Mutex::default(),
+            log_limiter: LogLimiter::default(),
+            slept,
+        }
+    }
+
+    /// Says this name of its host, and asks these servers too.
+    pub fn of_node(self, node: &Name, configured: Vec<String>) -> Self {
+        Self { node: node.to_string(), configured, ..self }
+    }
+
+    /// Where the servers are, as they told last.
+    pub fn contacts(&self) -> Contacts {
+        self.contacts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Says in a request which process asks.
+    pub(super) fn say_process(&self, metadata: &mut MetadataMap) {
+        metadata.insert(PROCESS_KEY, self.process.clone());
+    }
+
+    /// The way to the server in use; waits a little while none is.
+    pub async fn channel(&self, within: Duration) -> Option<Channel> {
+        self.connection(within).await.map(|connection| connection.channel)
+    }
+
+    /// The connection to the current server. Waits up to `within` for one.
+    pub(super) async fn connection(&self, within: Duration) -> Option<Connection> {
+        let mut current = self.current.subscribe();
+        let found = timeout(within, current.wait_for(Option::is_some)).await;
+        found.ok()?.ok()?.clone()
+    }
+
+    /// The agent has slept: what it knows is fetched again, by a new stream.
+    pub fn sleep_is_over(&self) {
+        self.followed.doubt();
+        self.slept.send_modify(|count| *count += 1);
+    }
+
+    /// The agent's next certificate.
+    pub(super) async fn renew(&self, csr: &Der) -> Result<OwnCertificate, Status> {
+        let connection = self.connection(RENEWED_WITHIN).await;
+        let connection = connection.ok_or_else(|| Status::unavailable("no server is reached"))?;
+        let send = |channel| {
+            let request = RenewRequest { csr: csr.as_bytes().to_vec().into() };
+            within(RENEWED_WITHIN, request, |request| async move { AgentsClient::new(channel).renew(request).await })
+        };
+        self.request_certificate(connection, RENEWED_WITHIN, send).await
+    }
+
+    /// Lets the servers forget this agent.
+    pub async fn leave(&self) -> Result<(), Status> {
+        let channel = self.channel(LEFT_WITHIN).await;
+        let channel = channel.ok_or_else(|| Status::unavailable("no server is reached"))?;
+        let mut client = AgentsClient::new(channel);
+        within(LEFT_WITHIN, Nothing {}, |request| async move { client.leave(request).await }).await.map(drop)
+    }
+
+    /// Follows a server, and another one when that is over, until the future is dropped.
+    pub async fn run(&self) {
+        let (mut pause, mut logged_refusal) = (PAUSE_MIN, String::new());
+        loop {
+            let (mut troubles, mut behind) = (Vec::new(), Vec::new());
+            let (mut is_any_there, mut has_any_expired) = (false, false);
+            let servers = self.in_random_order();
+            for first in &servers {
+                let began = Instant::now();
+                let (server, ended) = self.follow(first).await;
+                let is_expired = matches!(ended, Ended::Expired(_));
+                has_any_expired |= is_expired;
+                is_any_there |= !is_expired && !matches!(ended, Ended::Unreached(_));
+                let ended = match ended {
+                    Ended::Behind(is_at) => {
+                        // Each server must count once, or the agent could accept an old state while another server has the current one.
+                        behind.extend((server == *first).then_some(is_at));
+                        let level = self.followed.newest();
+                        Status::unavailable(format!(
+                            "it is at revision {is_at}, and another server was at {level} before"
+                        ))
+                    }
+                    Ended::By(status) | Ended::Unreached(status) | Ended::Expired(status) => status,
+                };
+                self.current.send_replace(None);
+                let reason = reason(&ended);
+                log::info!(%server, %reason, "the server is followed no more");
+                if ended.code() == Code::PermissionDenied {
+                    self.followed.note_removal(format!("server {server} reports: {reason}"));
+                }
+                if ended.code() == Code::PermissionDenied || ended.code() == Code::Unauthenticated {
+                    // It is no agent any more: what it knew was told to one.
+                    self.followed.doubt();
+                    // A new reason is always logged, because it may name the cause.
+                    let admitted = self.log_limiter.admit("serves_nothing");
+                    if let Some(suppressed) = admitted.or((reason != logged_refusal).then_some(0)) {
+                        log::error!(%server, %reason, suppressed, "this agent serves nothing");
+                        logged_refusal.clone_from(&reason);
+                    }
+                }
+                troubles.push(match is_expired {
+                    true => format!("{server}: its certificate has ended by this host's clock"),
+                    false => format!("{server}: {reason}"),
+                });
+                self.followed.lose(troubles.join("; "));
+                if began.elapsed() > SILENT_MAX && behind.is_empty() {
+                    (pause, troubles) = (PAUSE_MIN, Vec::new());
+                }
+            }
+            if let Some(newest) = behind.iter().max().filter(|_| behind.len() == servers.len()) {
+                let (level, newest) = (self.followed.newest(), *newest);
+                log::warn!(%level, %newest, "every server has an older state than this agent has received: it fetches everything again");
+                self.followed.go_back_to(newest);
+            }
+            if !is_any_there && has_any_expired {
+                let now = self.followed.now();
+                troubles.push(format!(
+                    "this host's clock shows {now}: if that is wrong, set it (`timedatectl` shows whether it is synchronised)"
+                ));
+            } else if !is_any_there && self.configured.is_empty() {
+                troubles.push(ELSEWHERE.into());
+            }
+            self.followed.lose(troubles.join("; "));
+            sleep(self.spread(pause)).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Follows a server, and each server that the agent fails over to. Returns the last one, and why its stream ended.
+    async fn follow(&self, server: &str) -> (String, Ended) {
+        let mut connection = match self.dial(server).await {
+            Ok(channel) => Connection { server: server.to_owned(), channel },
+            Err(ended) => return (server.to_owned(), ended),
+        };
+        loop {
+            match self.follow_stream(&connection).await {
+                Ok(next) => {
+                    self.followed.lose(format!("{} cannot sign; failing over to {}", connection.server, next.server));
+                    connection = next;
+                }
+                Err(ended) => return (connection.server, ended),
+            }
+        }
+    }
+
+    /// Follows one stream. Returns the next connection after a failover.
+    async fn follow_stream(&self, connection: &Connection) -> Result<Connection, Ended> {
+        let Connection { server, channel } = connection;
+        let (asks, asked) = mpsc::channel(ASKS_MAX);
+        let mut client = AgentsClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut stream = Request::new(ReceiverStream::new(asked));
+        stream.metadata_mut().insert(READS_KEY, MetadataValue::from(FeatureLevel::SUPPORTED.0));
+        self.say_process(stream.metadata_mut());
+        if let Ok(node) = self.node.parse() {
+            stream.metadata_mut().insert(NODE_KEY, node);
+        }
+        let opened = timeout(OPEN_WITHIN, client.follow(stream)).await;
+        let told = match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("it opened no stream in time"))) {
+            Ok(opened) => {
+                let date = opened.metadata().get(http_date::HEADER).and_then(|date| date.to_str().ok());
+                date.and_then(http_date::read).into_iter().for_each(|time| self.followed.hear_time(time));
+                opened.into_inner()
+            }
+            Err(status) => {
+                let is_rejected = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
+                let code = if is_rejected { "rejected" } else { "unavailable" };
+                self.report_connection_failure(server, code, &reason(&status));
+                return Err(Ended::By(status));
+            }
+        };
+        self.metrics.count_stream_opened();
+        let mut session = Session {
+            server,
+            channel: channel.clone(),
+            link: self,
+            asks,
+            numbers: BTreeMap::new(),
+            by_topic: BTreeMap::new(),
+            next: BUNDLE,
+            outgoing: VecDeque::new(),
+        };
+        session.run(told).await
+    }
+
+    async fn dial(&self, server: &str) -> Result<Channel, Ended> {
+        let roots = ServerRoots::from_bundle(&self.contacts().server_roots);
+        let roots = roots.map_err(|error| Ended::Unreached(Status::internal(chain_of(&error))))?;
+        let dialer = ClientDialer::showing(self.network.clone(), roots, &self.clock, self.shown.clone());
+        let (address, has_expired) = (server.to_owned(), Arc::new(AtomicBool::new(false)));
+        let seen = has_expired.clone();
+        let dial = move || {
+            let (dialer, address, seen) = (dialer.clone(), address.clone(), seen.clone());
+            async move {
+                let dialled = dialer.dial(&address).await;
+                let refusal = dialled.as_ref().err().and_then(PeerRefusal::inside);
+                seen.store(matches!(refusal, Some(PeerRefusal::Expired { .. })), Ordering::Release);
+                dialled.map(|stream| Box::new(stream) as carrack_raft::ports::BoxedStream)
+            }
+        };
+        let settings = |endpoint: Endpoint| {
+            endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE).keep_alive_while_idle(true)
+        };
+        connect(settings, dial).await.map_err(|error| {
+            let status = Status::unavailable(chain_of(&error));
+            let is_expired = has_expired.load(Ordering::Acquire);
+            let code = if is_expired { "certificate_expired" } else { "unreachable" };
+            self.report_connection_failure(server, code, status.message());
+            if is_expired { Ended::Expired(status) } else { Ended::Unreached(status) }
+        })
+    }
+
+    /// The servers, each time in another order: agents spread over them. Those that an operator has named and no server has told come last.
+    fn in_random_order(&self) -> Vec<String> {
+        let mut servers = self.contacts().servers;
+        let configured = self.configured.iter().filter(|server| !servers.contains(server)).cloned();
+        let configured: Vec<String> = configured.collect();
+        for place in (1..servers.len()).rev() {
+            let mut random = [0; 4];
+            self.entropy.fill(&mut random);
+            let other = usize::try_from(u32::from_le_bytes(random)).unwrap_or_default() % (place + 1);
+            servers.swap(place, other);
+        }
+        servers.extend(configured);
+        servers
+    }
+
+    /// A pause, spread over half of it: agents that lost their server together do not come back together.
+    fn spread(&self, pause: Duration) -> Duration {
+        pause / 2 + up_to_half(pause, &*self.entropy)
+    }
+}
+
+/// One stream.
+struct Session<'a> {
+    server: &'a str,
+    channel: Channel,
+    link: &'a Link,
+    asks: mpsc::Sender<FollowRequest>,
+    numbers: BTreeMap<u32, Topic>,
+    by_topic: BTreeMap<Topic, u32>,
+    next: u32,
+    /// What is to be sent. It is sent beside what is read: a server that waits for its answers to be read reads nothing more itself.
+    outgoing: VecDeque<follow_request::Ask>,
+}
+
+/// Why a stream is over.
+enum Ended {
+    /// Its server is behind what others have told; how far it is.
+    Behind(Revision),
+    /// No server could be connected to.
+    Unreached(Status),
+    /// The server's certificate has ended by this host's clock.
+    Expired(Status),
+    /// Something else.
+    By(Status),
+}
+
+impl From<Status> for Ended {
+    fn from(status: Status) -> Self {
+        Self::By(status)
+    }
+}
+
+impl Session<'_> {
+    async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Connection, Ended> {
+        let followed = &self.link.followed;
+        let (mut slept, mut current) = (self.link.slept.subscribe(), self.link.current.subscribe());
+        // A failover may have happened while the stream was being opened.
+        current.mark_changed();
+        wait_until_level(&mut told, followed.newest(), self.server).await?;
+        let bundle = Subscribe { number: BUNDLE, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
+        self.outgoing.push_back(follow_request::Ask::Subscribe(bundle));
+        followed.ask_all();
+        let asks = self.asks.clone();
+        let (mut heard_at, mut sent_at) = (Instant::now(), Instant::now());
+        loop {
+            while self.outgoing.is_empty()
+                && let Some(ask) = followed.next_ask()
+            {
+                self.put(ask)?;
+            }
+            let is_asking = !self.outgoing.is_empty();
+            if !is_asking {
+                sent_at = Instant::now();
+            }
+            tokio::select! {
+                // What was on its way during a sleep is of before it: the sleep is looked at first.
+                biased;
+                // Its sender is this link's own.
+                _ = slept.changed() => return Err(Status::aborted("the agent has slept, and asks anew").into()),
+                Ok(()) = current.changed() => {
+                    if let Some(next) = current.borrow().clone().filter(|next| next.server != self.server) {
+                        return Ok(next);
+                    }
+                }
+                response = next_of(&mut told, heard_at + SILENT_MAX) => {
+                    heard_at = Instant::now();
+                    self.take(response?)?;
+                }
+                place = asks.reserve(), if is_asking => {
+                    let place = place.map_err(|_| Status::unavailable("it has closed the stream"))?;
+                    place.send(FollowRequest { ask: self.outgoing.pop_front() });
+                    sent_at = Instant::now();
+                }
+                () = sleep_until(sent_at + SILENT_MAX), if is_asking => {
+                    return Err(Status::deadline_exceeded("it takes no more questions").into());
+                }
+                () = followed.asked(), if !is_asking => {}
+            }
+        }
+    }
+
+    fn put(&mut self, ask: Ask) -> Result<(), Status> {
+        match ask {
+            Ask::Follow(topic, secret) => {
+                self.leave(&topic);
+                self.next = self.next.checked_add(1).ok_or_else(|| Status::aborted("every number was used"))?;
+                let number = self.next;
+                let asks_by = secret.filter(|_| matches!(topic, Topic::Destination(_)));
+                let by = asks_by.and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
+                let what = match (&topic, secret) {
+                    (Topic::Token(_), secret) => {
+                        subscribe::What::Token(secret.unwrap_or_default().as_bytes().to_vec().into())
+                    }
+                    (Topic::Destination(name), _) => subscribe::What::Destination(name.to_string()),
+                    (Topic::Revoked, _) => subscribe::What::Revoked(Nothing {}),
+                };
+                self.numbers.insert(number, topic.clone());
+                self.by_topic.insert(topic, number);
+                let subscribe = Subscribe { number, what: Some(what), by: by.unwrap_or_default() };
+                self.outgoing.push_back(follow_request::Ask::Subscribe(subscribe));
+            }
+            Ask::Leave(topic) => self.leave(&topic),
+        }
+        Ok(())
+    }
+
+    fn leave(&mut self, topic: &Topic) {
+        if let Some(number) = self.by_topic.remove(topic) {
+            self.numbers.remove(&number);
+            self.outgoing.push_back(follow_request::Ask::Leave(number));
+        }
+    }
+
+    fn take(&mut self, response: FollowResponse) -> Result<(), Status> {
+        let unreadable = |error: &dyn std::error::Error| Status::internal(chain_of(error));
+        let followed = self.link.followed.clone();
+        let revision = Revision(response.revision);
+        followed.hear(self.server, revision);
+        let Some(told) = response.told else { return Ok(()) };
+        let topic = self.numbers.get(&response.number).cloned();
+        match (told, topic) {
+            (Told::Alive(_), _) => {}
+            (Told::Bundle(bundle), _) => {
+                let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;
+                let contacts = Contacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
+                if followed.told_bundle(revision, bundle) {
+                    *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
+                    self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
+                    // Only now: leaves are asked of a server that has told what they are under.
+                    let own = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
+                    self.link.current.send_modify(|current| *current = current.take().or(Some(own)));
+                }
+            }
+            // Of something that was left meanwhile.
+            (_, None) => {}
+            (Told::Rights(rights), Some(topic)) => {
+                followed.told_rights(&topic, rights_from_wire(rights).map_err(|error| unreadable(&error))?);
+            }
+            (Told::Intentions(told), Some(topic)) => {
+                followed.told_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
+            }
+            (Told::Revoked(told), Some(topic)) => {
+                followed.told_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
+            }
+            (Told::NoToken(_), Some(topic)) => {
+                self.end(response.number, &topic);
+                followed.told_nobody(&topic);
+            }
+            (Told::Refused(reason), Some(topic)) => {
+                self.end(response.number, &topic);
+                followed.told_refused(&topic, reason);
+            }
+            (Told::Unavailable(reason), Some(topic)) => {
+                self.end(response.number, &topic);
+                followed.told_unavailable(&topic, reason);
+            }
+        }
+        Ok(())
+    }
+
+    /// The server follows it no more by itself.
+    fn end(&mut self, number: u32, topic: &Topic) {
+        self.numbers.remove(&number);
+        self.by_topic.remove(topic);
+    }
+}
+
+/// A server that is behind what others have told is not followed: an intention, or a right, that it knows may have been taken back. Each
+/// says at once how far it is, and every few seconds.
+async fn wait_until_level(
+    told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
+    level: Revision,
+    server: &str,
+) -> Result<(), Ended> {
+    let until = Instant::now() + SILENT_MAX;
+    loop {
+        let is_at = Revision(next_of(told, until).await?.revision);
+        if is_at >= level {
+            return Ok(());
+        }
+        log::debug!(%server, %is_at, %level, "a server has an older state than other servers have sent");
+        // It tells again after some seconds; one that has not caught up by then is left.
+        if Instant::now() + BEHIND_FOR > until {
+            return Err(Ended::Behind(is_at));
+        }
+    }
+}
+
+async fn next_of(
+    told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
+    until: Instant,
+) -> Result<FollowResponse, Status> {
+    let silent = || Status::deadline_exceeded(format!("nothing to use came for {} s", SILENT_MAX.as_secs()));
+    let message = timeout_at(until, told.next()).await.map_err(|_| silent())?;
+    message.ok_or_else(|| Status::unavailable("it has ended the stream"))?
+}
+
+#[cfg(test)]
+mod tests;

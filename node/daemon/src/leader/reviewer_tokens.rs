@@ -1,0 +1,79 @@
+//! The tokens with which Kubernetes is asked are sealed to the servers as they are now: a new one can ask, a removed one can read nothing.
+//! The task also reports token files that are no longer renewed.
+
+use std::sync::Arc;
+
+use carrack_authority::{Command, WatchKey, login::AuthMethod, plan::renew::LOOK_AGAIN};
+use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+
+/// The task's name in status.
+pub const NAME: &str = "maintain reviewer tokens";
+
+/// Keeps every reviewer's token readable by each server, and by no other.
+pub struct ReviewersTask {
+    pub replica: Replica,
+    pub kubernetes: Arc<Kubernetes>,
+}
+
+impl Task for ReviewersTask {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Members, WatchKey::Policies]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let slots = observed.state.sealing_slots();
+            let recipients: Vec<String> = slots.into_iter().map(|(_, recipient)| recipient).collect();
+            let methods = observed.state.logins().methods().filter(|method| method.kind == KUBERNETES);
+            let mut failures = ItemFailures::default();
+            for method in methods {
+                let result = self.maintain(method, &recipients).await;
+                if failures.check(format!("auth method `{}`", method.name), result) == Some(Step::Acted) {
+                    return Ok(Step::Acted);
+                }
+            }
+            failures.into_result(Step::Idle(LOOK_AGAIN))
+        }
+        .boxed()
+    }
+}
+
+impl ReviewersTask {
+    async fn maintain(&self, method: &AuthMethod, recipients: &[String]) -> Result<Step, StepError> {
+        let settings = Settings::stored(&method.config)?;
+        settings.check_token_file(self.replica.log_time()).await?;
+        let Some(method) = self.resealed(method, settings, recipients)? else { return Ok(Step::Idle(LOOK_AGAIN)) };
+        propose(&self.replica, Command::PutAuthMethod { expected: method.modified, method: Box::new(method) }).await?;
+        Ok(Step::Acted)
+    }
+
+    /// The method with its token for these servers; `None`: it is so already.
+    fn resealed(
+        &self,
+        method: &AuthMethod,
+        settings: Settings,
+        recipients: &[String],
+    ) -> Result<Option<AuthMethod>, StepError> {
+        if settings.token.as_ref().is_none_or(|sealed| sealed.is_for(recipients)) {
+            return Ok(None);
+        }
+        let of = |why: String| format!("its ServiceAccountJWT: {why}");
+        let token = self.kubernetes.unsealed(&method.name, &settings).map_err(|trouble| of(trouble.to_string()))?;
+        let token = token.ok_or("the settings have no token")?;
+        let sealed = self.kubernetes.seal(&token, recipients.to_vec()).map_err(of)?;
+        let config = serde_json::to_string(&Settings { token: Some(sealed), ..settings })?;
+        Ok(Some(AuthMethod { config, ..method.clone() }))
+    }
+}

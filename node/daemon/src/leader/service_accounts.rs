@@ -1,0 +1,228 @@
+//! The token of a login ends with its service account: the leader asks Kubernetes which accounts still stand, some at a time, all the time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{Command, State, WatchKey, acl::AccessorId, spiffe::Name};
+use carrack_base::log;
+use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, Trouble, account::Account, settings::Settings};
+use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use tokio::time::Instant;
+
+use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+
+/// How many accounts are asked for at once, and how long it rests after that: at most so many requests a second.
+const ACCOUNTS_AT_ONCE: usize = 16;
+const REST: Duration = Duration::from_secs(1);
+/// How often each account is asked for, where they are few.
+const ROUND: Duration = Duration::from_secs(15);
+/// After this many requests in a row without a usable response, a method's remaining accounts wait for the next round. Otherwise the
+/// timeouts of one unreachable cluster would delay the other clusters for hours.
+const UNANSWERED_MAX: usize = 2 * ACCOUNTS_AT_ONCE;
+
+/// The task's name in status.
+pub const NAME: &str = "end logins with their accounts";
+
+/// One account of a method's logins, with their tokens.
+struct Seen {
+    method: Name,
+    account: Account,
+    tokens: Vec<AccessorId>,
+}
+
+/// A round through all of them.
+#[derive(Default)]
+struct Round {
+    begun: Option<Instant>,
+    left: VecDeque<Seen>,
+    /// The number of consecutive requests without a usable response, by method.
+    unanswered: BTreeMap<Name, usize>,
+    /// The first postponed account of each method. The next round starts there, so failing accounts cannot starve later ones.
+    postponed: BTreeMap<Name, Account>,
+    /// The error of each account's latest check. It is kept across rounds.
+    errors: BTreeMap<(Name, Account), String>,
+}
+
+impl Round {
+    fn restart(&mut self, mut accounts: Vec<Seen>) {
+        let present: BTreeSet<_> = accounts.iter().map(|seen| (seen.method.clone(), seen.account.clone())).collect();
+        self.errors.retain(|key, _| present.contains(key));
+        let postponed = std::mem::take(&mut self.postponed);
+        accounts.sort_by_key(|seen| postponed.get(&seen.method).is_some_and(|first| seen.account < *first));
+        self.unanswered.clear();
+        (self.begun, self.left) = (Some(Instant::now()), accounts.into());
+    }
+
+    fn record_response(&mut self, method: &Name, is_answered: bool) {
+        let unanswered = self.unanswered.entry(method.clone()).or_default();
+        *unanswered = if is_answered { 0 } else { *unanswered + 1 };
+        if *unanswered >= UNANSWERED_MAX
+            && let Some(next) = self.left.iter().find(|seen| seen.method == *method)
+        {
+            self.postponed.insert(method.clone(), next.account.clone());
+            self.left.retain(|seen| seen.method != *method);
+        }
+    }
+}
+
+/// Deletes the tokens of accounts that are gone, or have been made anew.
+pub struct AccountsTask {
+    replica: Replica,
+    kubernetes: Arc<Kubernetes>,
+    round: Mutex<Round>,
+}
+
+impl AccountsTask {
+    pub fn new(replica: Replica, kubernetes: Arc<Kubernetes>) -> Self {
+        Self { replica, kubernetes, round: Mutex::default() }
+    }
+
+    /// The accounts that are asked for now; none: it rests until the next round.
+    fn next(&self, state: &State) -> Result<Vec<Seen>, Duration> {
+        let mut round = self.round();
+        if round.left.is_empty() {
+            let rest = round.begun.map(|begun| ROUND.saturating_sub(begun.elapsed()));
+            if let Some(rest) = rest.filter(|rest| !rest.is_zero()) {
+                return Err(rest);
+            }
+            round.restart(seen(state));
+        }
+        let count = round.left.len().min(ACCOUNTS_AT_ONCE);
+        Ok(round.left.drain(..count).collect())
+    }
+
+    fn round(&self) -> MutexGuard<'_, Round> {
+        self.round.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn check_and_record(&self, state: &State, seen: Seen) {
+        let result = self.check(state, &seen).await;
+        let key = (seen.method, seen.account);
+        match result {
+            Ok(()) => drop(self.round().errors.remove(&key)),
+            Err(error) => {
+                let error = chain_of(&*error);
+                if self.round().errors.insert(key.clone(), error.clone()).as_ref() != Some(&error) {
+                    log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check a service account");
+                }
+            }
+        }
+    }
+
+    async fn check(&self, state: &State, seen: &Seen) -> Result<(), StepError> {
+        let Some(method) = state.logins().method(&seen.method) else { return Ok(()) };
+        let settings = Settings::stored(&method.config)?;
+        let exists = self.kubernetes.stands(&seen.method, &settings, &seen.account).await;
+        self.round().record_response(&seen.method, !matches!(exists, Err(Trouble::Away(_) | Trouble::Busy)));
+        match exists {
+            Ok(true) | Err(Trouble::Busy) => Ok(()),
+            Ok(false) => {
+                let (method, count) = (seen.method.as_str(), seen.tokens.len());
+                log::info!(method, account = %seen.account, count, "a service account was deleted, and with it the tokens of its logins");
+                for &accessor in &seen.tokens {
+                    let deleted = propose(&self.replica, Command::DeleteToken { accessor }).await;
+                    deleted.map_err(|error| {
+                        format!("it was deleted, but deleting its tokens failed: {}", chain_of(&*error))
+                    })?;
+                }
+                Ok(())
+            }
+            Err(Trouble::Reviewer(why)) => Err(format!("the reviewer token: {why}").into()),
+            Err(trouble) => Err(format!("the API server: {trouble}").into()),
+        }
+    }
+}
+
+impl Task for AccountsTask {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[]
+    }
+
+    fn lasting_errors(&self) -> Option<String> {
+        let mut failures = ItemFailures::default();
+        for ((method, account), error) in &self.round().errors {
+            failures.add(
+                format_args!("{}/{}", account.namespace, account.name),
+                format_args!("auth method `{method}`: {error}"),
+            );
+        }
+        let summary = failures.summary()?;
+        Some(format!("it is not known whether service accounts that have logged in still stand: {summary}"))
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            match self.next(&observed.state) {
+                Ok(accounts) => {
+                    join_all(accounts.into_iter().map(|seen| self.check_and_record(&observed.state, seen))).await;
+                    Ok(Step::Idle(REST))
+                }
+                Err(rest) => Ok(Step::Idle(rest)),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// The accounts whose logins have tokens.
+fn seen(state: &State) -> Vec<Seen> {
+    let mut found: BTreeMap<(Name, Account), Vec<AccessorId>> = BTreeMap::new();
+    for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
+        for accessor in state.acl().logins_of(&method.name) {
+            let token = state.acl().token(accessor, state.now()).filter(|token| method.is_of(token));
+            if let Some(account) = token.and_then(|token| Account::noted(&token.description)) {
+                found.entry((method.name.clone(), account)).or_default().push(accessor);
+            }
+        }
+    }
+    found.into_iter().map(|((method, account), tokens)| Seen { method, account, tokens }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accounts() -> Vec<Seen> {
+        let of_method = |method: &'static str| {
+            (0..3 * UNANSWERED_MAX).map(move |number| Seen {
+                method: Name::parse("auth method", method).unwrap(),
+                account: Account { namespace: "shop".into(), name: format!("{number:03}"), uid: "uid".into() },
+                tokens: Vec::new(),
+            })
+        };
+        of_method("down").chain(of_method("up")).collect()
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_cluster_is_postponed_and_none_of_its_accounts_starves() {
+        let (mut round, mut checked_while_down) = (Round::default(), BTreeSet::new());
+        for _ in 0..3 {
+            round.restart(accounts());
+            let (mut up, mut down) = (0, 0);
+            while let Some(seen) = round.left.pop_front() {
+                let is_up = seen.method.as_str() == "up";
+                round.record_response(&seen.method, is_up);
+                if is_up {
+                    up += 1;
+                } else {
+                    down += 1;
+                    checked_while_down.insert(seen.account);
+                }
+            }
+            assert_eq!((up, down), (3 * UNANSWERED_MAX, UNANSWERED_MAX));
+        }
+        assert_eq!(checked_while_down.len(), 3 * UNANSWERED_MAX);
+    }
+}

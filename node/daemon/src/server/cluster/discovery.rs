@@ -1,0 +1,190 @@
+//! Servers find each other where the recorded addresses lead nowhere: each asks whoever it can reach on the port of agents, by the recorded,
+//! the configured (`--server-address`) and the heard addresses, and is told where the others are. The certificate says who answers; where a
+//! server says that it is itself is believed by the key that is recorded for it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use carrack_authority::{
+    Command, State,
+    id::{Digest, NodeId},
+    member::Addresses,
+    spiffe::Name,
+    time::{Timestamp, readable},
+    x509::ServerId,
+};
+use carrack_base::{config::HostPort, data_directory::NodeIdentity, tls::any_server::AnyServerDialer};
+use carrack_proto::server::{FindRequest, FindResponse, Peer, cluster_client::ClusterClient};
+use carrack_raft::error_chain::chain_of;
+use futures::future::join_all;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::{
+    peers::{Peers, Place},
+    transport::recorded_keys,
+};
+use crate::server::grpc_client::{connect, reason};
+
+/// How long one server may take to be reached and to answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// What this server asks others and tells them about places.
+pub struct Search {
+    pub own: NodeIdentity,
+    /// Where this server is reached, as it is configured.
+    pub addresses: Addresses,
+    /// The configured addresses of others.
+    pub configured: Vec<String>,
+    pub dialer: AnyServerDialer,
+    pub peers: Arc<Peers>,
+}
+
+/// What a server has told.
+#[derive(Clone, Debug)]
+pub struct Told {
+    /// Who it is, by its certificate.
+    pub server: ServerId,
+    /// When this server was removed, if it was.
+    pub(crate) removed_at: Option<Timestamp>,
+    servers: Vec<(NodeId, Place)>,
+    wan_addresses: Vec<String>,
+}
+
+/// What came of asking at each address.
+pub(crate) type Asked = BTreeMap<String, Result<Told, String>>;
+
+impl Search {
+    /// Asks every address at which a server of this datacenter may be, and notes where the others are said to be.
+    /// `unapplied`: after a crash of all servers, their new addresses may be in the log and not in the state.
+    pub async fn look(&self, state: &State, unapplied: Vec<Command>) -> Asked {
+        let announced = unapplied.into_iter().filter_map(|command| match command {
+            Command::AnnounceServer { addresses, .. } => Some(addresses.grpc),
+            _ => None,
+        });
+        let recorded = state.members().map(|member| member.addresses.grpc.clone());
+        let said = self.peers.heard_of().into_iter().flat_map(|node| self.peers.said_of(node)).map(|place| place.grpc);
+        let asked = self.ask_all(self.configured.iter().cloned().chain(recorded).chain(announced).chain(said)).await;
+        for told in asked.values().flatten().filter(|told| told.server.cluster == self.own.cluster) {
+            for (node, place) in &told.servers {
+                self.peers.hear(*node, place.clone(), *node == told.server.node);
+            }
+        }
+        asked
+    }
+
+    /// Where the servers of another datacenter are, by the configured addresses; beside that, what came of each that does not say.
+    pub(crate) async fn wan_addresses_of(&self, datacenter: &Name) -> (Vec<String>, Vec<String>) {
+        let (mut found, mut failures) = (Vec::new(), Vec::new());
+        for (address, told) in self.ask_all(self.configured.iter().cloned()).await {
+            match told {
+                Ok(told) if told.server.datacenter == *datacenter => found.extend(told.wan_addresses),
+                Ok(_) => {}
+                Err(reason) => failures.push(format!("{address}: {reason}")),
+            }
+        }
+        found.sort();
+        found.dedup();
+        (found, failures)
+    }
+
+    async fn ask_all(&self, addresses: impl Iterator<Item = String>) -> Asked {
+        let addresses: BTreeSet<String> = addresses.filter(|address| *address != self.addresses.grpc).collect();
+        let asking = addresses.into_iter().map(|address| async move {
+            let told = timeout(ANSWER_WITHIN, self.ask(&address)).await;
+            let told = told.unwrap_or_else(|_| Err(format!("no answer within {}", readable(ANSWER_WITHIN))));
+            (address, told)
+        });
+        join_all(asking).await.into_iter().collect()
+    }
+
+    async fn ask(&self, address: &str) -> Result<Told, String> {
+        let server = Arc::new(OnceLock::new());
+        let (dialer, to, seen) = (self.dialer.clone(), address.to_owned(), server.clone());
+        let dial = move || {
+            let (dialer, to, seen) = (dialer.clone(), to.clone(), seen.clone());
+            async move {
+                let (stream, server) = dialer.dial(&to).await?;
+                seen.get_or_init(|| server);
+                Ok(stream)
+            }
+        };
+        let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| chain_of(&error))?;
+        let request = FindRequest {
+            cluster_id: self.own.cluster.as_bytes().to_vec().into(),
+            node_id: self.own.node.0,
+            store_id: self.own.store.0.to_vec().into(),
+            raft_address: self.addresses.raft.clone(),
+            grpc_address: self.addresses.grpc.clone(),
+        };
+        let response = ClusterClient::new(channel).find(request).await.map_err(|status| match status.code() {
+            Code::Unimplemented => "a server answers with a release that is too old to name the others".into(),
+            _ => reason(&status),
+        })?;
+        let FindResponse { removed_at_ms, servers, wan_addresses } = response.into_inner();
+        let server = server.get().cloned().ok_or("it answered without a connection")?;
+        let place = |peer: Peer| (NodeId(peer.node_id), Place { raft: peer.raft_address, grpc: peer.grpc_address });
+        Ok(Told {
+            server,
+            removed_at: removed_at_ms.map(Timestamp),
+            servers: servers.into_iter().map(place).collect(),
+            wan_addresses,
+        })
+    }
+
+    /// Tells another server what it asks; `shown`: the key that its connection has shown.
+    pub fn answer(&self, state: &State, shown: Option<Digest>, request: FindRequest) -> Result<FindResponse, Status> {
+        if *request.cluster_id != self.own.cluster.as_bytes()[..] {
+            return self.answer_elsewhere(state, &request.cluster_id);
+        }
+        let node = NodeId(request.node_id);
+        let removed = state.removed_member(node).filter(|removed| removed.store.0[..] == *request.store_id);
+        let keys = state.member(node).map(recorded_keys).unwrap_or_default();
+        if shown.is_some_and(|key| keys.contains(&key)) {
+            let place = Place { raft: checked(request.raft_address)?, grpc: checked(request.grpc_address)? };
+            self.peers.hear(node, place, true);
+        }
+        Ok(FindResponse {
+            removed_at_ms: removed.map(|removed| removed.removed_at.0),
+            servers: state.members().map(|member| self.peer(member)).collect(),
+            wan_addresses: Vec::new(),
+        })
+    }
+
+    fn answer_elsewhere(&self, state: &State, cluster: &[u8]) -> Result<FindResponse, Status> {
+        if !state.datacenters().any(|other| other.cluster.as_bytes()[..] == *cluster) {
+            let text = format!(
+                "datacenter {} does not know the datacenter of this server: it never joined, or was removed from the federation",
+                self.own.datacenter
+            );
+            return Err(Status::permission_denied(text));
+        }
+        let recorded = state.own_datacenter().map(|own| own.wan_addresses).unwrap_or_default();
+        let own = self.addresses.wan.clone().filter(|own| !recorded.contains(own));
+        Ok(FindResponse { wan_addresses: own.into_iter().chain(recorded).collect(), ..FindResponse::default() })
+    }
+
+    /// A server, where it was heard of last.
+    fn peer(&self, member: &Arc<carrack_authority::member::Member>) -> Peer {
+        let Addresses { raft, grpc, .. } =
+            if member.node == self.own.node { &self.addresses } else { &member.addresses };
+        let recorded = Place { raft: raft.clone(), grpc: grpc.clone() };
+        let place = self.peers.said_of(member.node).into_iter().next().unwrap_or(recorded);
+        Peer {
+            node_id: member.node.0,
+            node_name: member.name.to_string(),
+            raft_address: place.raft,
+            grpc_address: place.grpc,
+        }
+    }
+}
+
+fn checked(address: String) -> Result<String, Status> {
+    match address.parse::<HostPort>() {
+        Ok(_) => Ok(address),
+        Err(reason) => Err(Status::invalid_argument(format!("an address cannot be used: {reason}"))),
+    }
+}

@@ -1,0 +1,139 @@
+//! While this server hears no leader it looks for the other servers, and says which of them it finds where. A server that was removed while
+//! it was off learns it here: the others let it in no more, and one of them tells it.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{State, WatchKey, member::Member};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::Instant;
+
+use super::{
+    discovery::{Asked, Search, Told},
+    quorum_check::name,
+};
+use crate::server::reconciler::{Runs, Step, StepError, Task};
+
+/// How long this server has no contact with a leader before others are asked: longer than an election.
+const SEARCH_AFTER: Duration = Duration::from_secs(3);
+/// How long before an operator is told: those who are found have elected one by then, unless something is wrong.
+const TELL_AFTER: Duration = Duration::from_secs(15);
+/// Between two looks.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The task's name.
+pub const NAME: &str = "find the other servers";
+
+/// See the module.
+pub struct LeaderlessTask {
+    pub replica: Replica,
+    pub search: Arc<Search>,
+    pub since: Mutex<Option<Instant>>,
+}
+
+impl Task for LeaderlessTask {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let Some(since) = self.leaderless_since() else { return Ok(Step::Idle(LOOK)) };
+            if self.search.peers.removal().is_some() {
+                return Ok(Step::Idle(LOOK));
+            }
+            if since.elapsed() < SEARCH_AFTER || observed.state.member(self.search.own.node).is_none() {
+                return Ok(Step::Idle(LOOK));
+            }
+            let asked = self.search.look(&observed.state, self.replica.unapplied()).await;
+            if let Some(removed) = removed(&observed.state, &self.search, &asked) {
+                self.search.peers.was_removed(removed);
+                return Ok(Step::Idle(LOOK));
+            }
+            if since.elapsed() < TELL_AFTER || self.leaderless_since().is_none() {
+                return Ok(Step::Idle(LOOK));
+            }
+            let voters = self.replica.subscribe().borrow().membership.voters.len();
+            Err(report(&observed.state, &self.search, voters, &asked).into())
+        }
+        .boxed()
+    }
+}
+
+impl LeaderlessTask {
+    /// Since when this server has no contact with a leader; `None`: one is.
+    fn leaderless_since(&self) -> Option<Instant> {
+        let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.replica.heard_leader().is_some() {
+            *since = None;
+            return None;
+        }
+        Some(*since.get_or_insert_with(Instant::now))
+    }
+}
+
+/// What a server of this datacenter says of this one's removal.
+fn removed(state: &State, search: &Search, asked: &Asked) -> Option<String> {
+    let of_here = asked.values().flatten().filter(|told| told.server.cluster == search.own.cluster);
+    let told = of_here.into_iter().find(|told| told.removed_at.is_some())?;
+    let (by, at) = (name(state, told.server.node), told.removed_at?);
+    Some(format!(
+        "server {by} says that this one was removed at {at}, and its id is never used again: it answers nothing more. To join anew, make a \
+         token there with `carrack token join --node <name>`, and start with `--join` and an empty data directory"
+    ))
+}
+
+/// Who is found where, and what to do. No server's data is to be given up for it: the majority that is missing may need it.
+fn report(state: &State, search: &Search, voters: usize, asked: &Asked) -> String {
+    let own = state.member(search.own.node).map(|member| &member.addresses);
+    let moved = own.filter(|recorded| **recorded != search.addresses).map_or_else(String::new, |recorded| {
+        let configured = &search.addresses.raft;
+        format!(" This server is recorded at {}, and configured to be at {configured}.", recorded.raft)
+    });
+    let others = state.members().filter(|member| member.node != search.own.node);
+    let others: Vec<String> = others.map(|member| standing(member, asked)).collect();
+    let is_recorded = |address: &str| state.members().any(|member| member.addresses.grpc == address);
+    let configured = search.configured.iter().filter(|address| !is_recorded(address));
+    let configured: Vec<String> =
+        configured.filter_map(|address| Some(configured_one(address, asked.get(address)?))).collect();
+    format!(
+        "this server knows no leader: {} of the {voters} voters must run and reach each other.{moved} {}.{} Start those that are off. If \
+         servers have other addresses now, start each with `--server-address HOST[:8503]`, the address of one that runs. Keep every data \
+         directory: the datacenter needs what is in them",
+        voters / 2 + 1,
+        others.join("; "),
+        if configured.is_empty() { String::new() } else { format!(" Configured: {}.", configured.join("; ")) }
+    )
+}
+
+fn standing(member: &Arc<Member>, asked: &Asked) -> String {
+    let Member { name, addresses, .. } = &**member;
+    let is_it = |told: &Told| told.server.node == member.node;
+    let found = asked.iter().find(|(_, told)| told.as_ref().is_ok_and(is_it));
+    match (found, asked.get(&addresses.grpc)) {
+        (Some((address, _)), _) if *address == addresses.grpc => format!("{name} answers at {address}"),
+        (Some((address, _)), _) => format!("{name} is recorded at {}, and answers at {address}", addresses.grpc),
+        (None, Some(Err(reason))) => {
+            format!("{name} is recorded at {}, and does not answer there: {reason}", addresses.grpc)
+        }
+        (None, _) => format!("{name} is recorded at {}, where another server answers", addresses.grpc),
+    }
+}
+
+fn configured_one(address: &str, told: &Result<Told, String>) -> String {
+    match told {
+        Ok(told) => format!("{address} is {}", told.server),
+        Err(reason) => format!("{address} does not answer: {reason}"),
+    }
+}

@@ -1,0 +1,10 @@
+//! Bootstraps a datacenter, and enrolls servers, agents and secondary datacenters with one-time tokens.
+
+pub mod agent_token;
+pub mod bootstrap;
+pub mod federation_token;
+pub(crate) mod first_contact;
+pub mod join;
+pub mod join_primary;
+pub mod join_token;
+pub mod token_format;

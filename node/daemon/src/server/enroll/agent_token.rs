@@ -1,0 +1,147 @@
+//! Agent tokens: one-time secrets with which the agent of a new host joins.
+//!
+//! The text is `carrack-agent-1.` and base64url of a JSON object. Its holder can join under the name in it, once, until it expires. The
+//! servers store only a digest of the secret.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use carrack_authority::{
+    Command, Rejection,
+    acl::token::agent_secret_digest,
+    agent::{AGENT_TOKEN_TTL_MAX, AgentToken},
+    id::{Digest, Revision},
+    root::Ca,
+    spiffe::{Name, TrustDomain},
+    time::{Timestamp, span},
+};
+use carrack_raft::ProposeError;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::token_format::{BadToken, SECRET_BYTES, TokenKind, TokenParts, TokenSecret};
+use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
+
+const KIND: TokenKind =
+    TokenKind { kind: "agent", prefix: "carrack-agent-1.", command: "carrack token agent --node <name>" };
+
+/// The text of an agent token, parsed.
+#[derive(Clone, PartialEq, Eq)]
+pub struct AgentTokenText {
+    pub secret: TokenSecret,
+    /// SHA-256 of the certificate of the server CA's root: the only one that the agent trusts at first contact.
+    pub pin: Digest,
+    /// The gRPC ports of the servers, as `host:port`.
+    pub addresses: Vec<String>,
+    pub trust_domain: TrustDomain,
+    pub datacenter: Name,
+    /// The name that the agent will have.
+    pub node: Name,
+}
+
+impl AgentTokenText {
+    /// The digest that the servers store.
+    pub fn digest(&self) -> Digest {
+        agent_secret_digest(&*self.secret)
+    }
+
+    /// The text for the new host. It is a secret.
+    pub fn expose_text(&self) -> Zeroizing<String> {
+        KIND.encode(&TokenParts {
+            secret: self.secret.clone(),
+            pin: self.pin,
+            addresses: self.addresses.clone(),
+            primary: None,
+            trust_domain: Some(self.trust_domain.clone()),
+            datacenter: self.datacenter.clone(),
+            node: Some(self.node.clone()),
+        })
+    }
+}
+
+impl fmt::Debug for AgentTokenText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "AgentTokenText(for {} in {}, ...)", self.node, self.datacenter)
+    }
+}
+
+impl FromStr for AgentTokenText {
+    type Err = BadToken;
+
+    fn from_str(text: &str) -> Result<Self, BadToken> {
+        let parts = KIND.decode(text)?;
+        Ok(Self {
+            secret: parts.secret,
+            pin: parts.pin,
+            addresses: parts.addresses,
+            trust_domain: KIND.own(parts.trust_domain)?,
+            datacenter: parts.datacenter,
+            node: KIND.own(parts.node)?,
+        })
+    }
+}
+
+pub const AGENT_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, thiserror::Error)]
+pub enum CreateAgentTokenError {
+    #[error("an agent token lives from 1s to {}, got {}", span(AGENT_TOKEN_TTL_MAX), span(*.0))]
+    BadTtl(Duration),
+    #[error("this datacenter has no server CA yet: see `carrack status`")]
+    NotBegun,
+    #[error("the agent token could not be recorded")]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+}
+
+/// Creates an agent token for one host, and returns its text and when it expires.
+pub async fn create_agent_token(
+    context: &Context,
+    node: Name,
+    ttl: Duration,
+) -> Result<(AgentTokenText, Timestamp), CreateAgentTokenError> {
+    if ttl < Duration::from_secs(1) || ttl > AGENT_TOKEN_TTL_MAX {
+        return Err(CreateAgentTokenError::BadTtl(ttl));
+    }
+    let applied = context.replica.state();
+    let root = applied.state.roots(Ca::Server).active().cloned().ok_or(CreateAgentTokenError::NotBegun)?;
+    let mut secret = Zeroizing::new([0; SECRET_BYTES]);
+    context.entropy.fill(&mut *secret);
+    let text = AgentTokenText {
+        secret,
+        pin: root.made.certificate.digest(),
+        addresses: applied.state.members().map(|member| member.addresses.grpc.clone()).collect(),
+        trust_domain: context.identity.trust_domain.clone(),
+        datacenter: context.identity.datacenter.clone(),
+        node: node.clone(),
+    };
+    let expires_at = context.replica.log_time().plus(ttl);
+    let (secret, created) = (text.digest(), Revision::default());
+    let token = AgentToken { secret, node, expires_at, consumed: None, created };
+    let deadline = Instant::now() + PROPOSE_WITHIN;
+    context.replica.propose(Command::CreateAgentToken(token), deadline).await?.outcome.accepted()?;
+    Ok((text, expires_at))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_survives_its_text_and_shows_no_secret() {
+        let token = AgentTokenText {
+            secret: Zeroizing::new([7; SECRET_BYTES]),
+            pin: Digest([9; 32]),
+            addresses: vec!["10.0.0.1:8503".into()],
+            trust_domain: "example.org".parse().unwrap(),
+            datacenter: Name::parse("datacenter", "dc1").unwrap(),
+            node: Name::parse("node name", "n1").unwrap(),
+        };
+        let text = token.expose_text();
+        assert!(text.starts_with(KIND.prefix));
+        assert_eq!(format!(" {}\n", *text).parse::<AgentTokenText>(), Ok(token.clone()));
+        assert_eq!(format!("{token:?}"), "AgentTokenText(for n1 in dc1, ...)");
+        let cut = text[..text.len() - 3].parse::<AgentTokenText>().unwrap_err();
+        assert!(matches!(cut, BadToken::Damaged { .. }), "{cut}");
+    }
+}

@@ -1,0 +1,255 @@
+//! Federation tokens as text: what a new datacenter needs for its first contact with the primary, and the secret that lets it in once.
+//!
+//! `carrack-federation-1.` and base64url of a JSON object. Whoever has the text can let a datacenter of the name in it join until it
+//! is used or ends; the servers keep only a digest of the secret.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use carrack_authority::{
+    Command, Rejection,
+    acl::token::federation_secret_digest,
+    federation::{Datacenter, FEDERATION_TOKEN_TTL_MAX, FederationToken, WAN_ADDRESSES_MAX},
+    id::{Digest, Revision},
+    redacted::Given,
+    root::Ca,
+    spiffe::{Name, TrustDomain},
+    time::{Timestamp, span},
+};
+use carrack_base::config::HostPort;
+use carrack_raft::ProposeError;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::token_format::{BadToken, SECRET_BYTES, TokenKind, TokenParts, TokenSecret};
+use crate::server::{
+    context::Context,
+    federation::wan::nat::{merge, with_hosts_of},
+    reconciler::PROPOSE_WITHIN,
+};
+
+/// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they cannot dial.
+const WAN_PREFIX: &str = "wan=";
+
+/// Federation tokens among the kinds of tokens.
+const KIND: TokenKind = TokenKind {
+    kind: "federation",
+    prefix: "carrack-federation-1.",
+    command: "carrack federation token --datacenter <name>",
+};
+
+/// A federation token, as the joining datacenter reads it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct FederationTokenText {
+    /// What lets the datacenter in.
+    pub secret: TokenSecret,
+    /// SHA-256 of the certificate of the primary's server CA root: whom the joining datacenter trusts before it knows anything else.
+    pub pin: Digest,
+    /// Where the primary's servers answer, as `host:port` of their gRPC ports.
+    pub addresses: Vec<String>,
+    /// External addresses of the primary's WAN ports. Empty if the advertised ones are reachable.
+    pub wan_addresses: Vec<String>,
+    /// The primary.
+    pub primary: Name,
+    /// The name space that both will share.
+    pub trust_domain: TrustDomain,
+    /// The name that the joining datacenter must have.
+    pub datacenter: Name,
+}
+
+impl FederationTokenText {
+    /// The digest under which the primary knows it.
+    pub fn digest(&self) -> Digest {
+        federation_secret_digest(&*self.secret)
+    }
+
+    /// Adds the token's external WAN addresses to the record of the primary.
+    pub fn add_wan_addresses(&self, primary: &mut Datacenter) {
+        primary.wan_addresses = merge(self.wan_addresses.iter().chain(&primary.wan_addresses));
+    }
+
+    /// The text that an operator carries to the new datacenter. It is a secret.
+    pub fn expose_text(&self) -> Zeroizing<String> {
+        let wan_addresses = self.wan_addresses.iter().map(|address| format!("{WAN_PREFIX}{address}"));
+        KIND.encode(&TokenParts {
+            secret: self.secret.clone(),
+            pin: self.pin,
+            addresses: self.addresses.iter().cloned().chain(wan_addresses).collect(),
+            primary: Some(self.primary.clone()),
+            trust_domain: Some(self.trust_domain.clone()),
+            datacenter: self.datacenter.clone(),
+            node: None,
+        })
+    }
+}
+
+impl fmt::Debug for FederationTokenText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "FederationTokenText(for {} with {}, ...)", self.datacenter, self.primary)
+    }
+}
+
+impl FromStr for FederationTokenText {
+    type Err = BadToken;
+
+    fn from_str(text: &str) -> Result<Self, BadToken> {
+        let parts = KIND.decode(text)?;
+        let (wan, addresses): (Vec<_>, Vec<_>) = parts.addresses.into_iter().partition(|it| it.starts_with(WAN_PREFIX));
+        Ok(Self {
+            secret: parts.secret,
+            pin: parts.pin,
+            addresses,
+            wan_addresses: wan.iter().filter_map(|it| it.strip_prefix(WAN_PREFIX)).map(Into::into).collect(),
+            primary: KIND.own(parts.primary)?,
+            trust_domain: KIND.own(parts.trust_domain)?,
+            datacenter: parts.datacenter,
+        })
+    }
+}
+
+/// The life of a federation token when none is asked for.
+pub const FEDERATION_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
+
+/// A federation token could not be made.
+#[derive(Debug, thiserror::Error)]
+pub enum CreateFederationTokenError {
+    /// The life is out of its bounds.
+    #[error("a federation token lives from 1s to {}, got {}", span(FEDERATION_TOKEN_TTL_MAX), span(*.0))]
+    BadTtl(Duration),
+    /// An external address is invalid, or there are too many.
+    #[error("{0}")]
+    BadAddress(String),
+    /// The datacenter has not begun.
+    #[error("this datacenter has no server CA yet: see `carrack status`")]
+    NotBegun,
+    /// No server of this datacenter listens for others.
+    #[error(
+        "no server of this datacenter listens for other datacenters: set `listen.wan` on at least one, and restart it"
+    )]
+    NoWan,
+    /// The log could not be asked.
+    #[error("the federation token could not be recorded")]
+    Propose(#[from] ProposeError),
+    /// The state refuses it.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+}
+
+/// The addresses at which a new datacenter reaches a primary behind NAT, each as `HOST[:PORT]`. The default port is the advertised one.
+#[derive(Clone, Debug, Default)]
+pub struct ExternalAddresses {
+    /// Addresses of the gRPC ports. Default: the advertised addresses.
+    pub grpc: Vec<String>,
+    /// Addresses of the WAN ports. Default: the hosts of `grpc`.
+    pub wan: Vec<String>,
+}
+
+/// Validates `given`, and completes each address that has no port with the ports of `advertised`.
+fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, CreateFederationTokenError> {
+    if given.len() > WAN_ADDRESSES_MAX {
+        let text = format!("{} external addresses are given, but the limit is {WAN_ADDRESSES_MAX}", given.len());
+        return Err(CreateFederationTokenError::BadAddress(text));
+    }
+    let mut resolved = Vec::new();
+    for text in given {
+        let bare = HostPort { host: text.trim_start_matches('[').trim_end_matches(']').into(), port: 1 }.to_string();
+        match text.parse::<HostPort>() {
+            Ok(address) if address.port != 0 && bare.parse::<HostPort>().is_err() => resolved.push(address.to_string()),
+            _ if bare.parse::<HostPort>().is_ok() => resolved.extend(with_hosts_of(&[bare], advertised)),
+            _ => {
+                let text =
+                    format!("the external address `{}` is invalid: expected HOST or HOST:PORT", Given::new(text));
+                return Err(CreateFederationTokenError::BadAddress(text));
+            }
+        }
+    }
+    Ok(merge(&resolved))
+}
+
+/// Makes a federation token for one named datacenter, and answers its text with its end.
+pub async fn create_federation_token(
+    context: &Context,
+    datacenter: Name,
+    ttl: Duration,
+) -> Result<(FederationTokenText, Timestamp), CreateFederationTokenError> {
+    create_federation_token_via(context, datacenter, ttl, &ExternalAddresses::default()).await
+}
+
+/// Like [`create_federation_token`], for a datacenter that reaches the primary at `external` addresses.
+pub async fn create_federation_token_via(
+    context: &Context,
+    datacenter: Name,
+    ttl: Duration,
+    external: &ExternalAddresses,
+) -> Result<(FederationTokenText, Timestamp), CreateFederationTokenError> {
+    if ttl < Duration::from_secs(1) || ttl > FEDERATION_TOKEN_TTL_MAX {
+        return Err(CreateFederationTokenError::BadTtl(ttl));
+    }
+    let applied = context.replica.state();
+    let root = applied.state.roots(Ca::Server).active().cloned().ok_or(CreateFederationTokenError::NotBegun)?;
+    let advertised_wan = applied.state.own_datacenter().map(|own| own.wan_addresses).unwrap_or_default();
+    if advertised_wan.is_empty() {
+        return Err(CreateFederationTokenError::NoWan);
+    }
+    let advertised: Vec<String> = applied.state.members().map(|member| member.addresses.grpc.clone()).collect();
+    let (grpc, wan) = (resolve(&external.grpc, &advertised)?, resolve(&external.wan, &advertised_wan)?);
+    let mut secret = Zeroizing::new([0; SECRET_BYTES]);
+    context.entropy.fill(&mut *secret);
+    let text = FederationTokenText {
+        secret,
+        pin: root.made.certificate.digest(),
+        wan_addresses: if wan.is_empty() { with_hosts_of(&grpc, &advertised_wan) } else { wan },
+        addresses: if grpc.is_empty() { advertised } else { grpc },
+        primary: context.identity.datacenter.clone(),
+        trust_domain: context.identity.trust_domain.clone(),
+        datacenter: datacenter.clone(),
+    };
+    let expires_at = context.replica.log_time().plus(ttl);
+    let (secret, created) = (text.digest(), Revision::default());
+    let token = FederationToken { secret, datacenter, expires_at, consumed: None, created };
+    let deadline = Instant::now() + PROPOSE_WITHIN;
+    context.replica.propose(Command::CreateFederationToken(token), deadline).await?.outcome.accepted()?;
+    Ok((text, expires_at))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token() -> FederationTokenText {
+        FederationTokenText {
+            secret: Zeroizing::new([7; SECRET_BYTES]),
+            pin: Digest([9; 32]),
+            addresses: vec!["10.0.0.1:8503".into()],
+            wan_addresses: vec!["192.0.2.1:8302".into()],
+            primary: Name::parse("datacenter", "dc1").unwrap(),
+            trust_domain: "example.org".parse().unwrap(),
+            datacenter: Name::parse("datacenter", "dc2").unwrap(),
+        }
+    }
+
+    #[test]
+    fn an_external_address_defaults_to_the_advertised_port() {
+        let resolved = |text: &str| resolve(&[text.into()], &["10.0.0.1:8503".into()]).ok().map(|all| all.join(" "));
+        for (given, address) in [("nat", "nat:8503"), ("nat:1", "nat:1"), ("::1", "[::1]:8503"), ("[::1]:1", "[::1]:1")]
+        {
+            assert_eq!(resolved(given).as_deref(), Some(address));
+        }
+        for invalid in ["", "nat:0", "192.0.2.1:0", "nat:x", "https://nat", "a b"] {
+            assert_eq!(resolved(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn a_token_survives_its_text_and_is_no_join_token() {
+        let text = token().expose_text();
+        assert_eq!(format!(" {}\n", *text).parse::<FederationTokenText>(), Ok(token()));
+        let other = text.parse::<super::super::join_token::JoinTokenText>().unwrap_err().to_string();
+        assert!(other.contains("carrack token join"), "{other}");
+        for cut in KIND.prefix.len()..text.len() {
+            let error = text[..cut].parse::<FederationTokenText>().unwrap_err();
+            assert!(matches!(error, BadToken::Damaged { .. }), "{error}");
+            assert!(!error.to_string().contains("BwcH"), "{error}");
+        }
+        assert_eq!(format!("{:?}", token()), "FederationTokenText(for dc2 with dc1, ...)");
+    }
+}

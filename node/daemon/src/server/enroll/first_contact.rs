@@ -1,0 +1,93 @@
+//! First contact of a server, a datacenter or an agent with the servers that its token names. It trusts the pinned server CA and nothing
+//! else, and asks each address until one answers.
+
+use std::sync::Arc;
+
+use carrack_authority::id::Digest;
+use carrack_base::{
+    network::Network,
+    tls::{
+        client::{Alpn, ClientDialer, ServerRoots},
+        clock::TlsClock,
+        peer::PeerRefusal,
+    },
+};
+use carrack_raft::{
+    error_chain::{chain_of, find_cause},
+    ports::BoxedStream,
+};
+use tonic::{Code, Status, transport::Channel};
+
+use crate::server::grpc_client::{connect, reason};
+
+/// The servers of a token.
+pub(crate) struct FirstContact<'a> {
+    /// Where they answer.
+    pub addresses: &'a [String],
+    /// SHA-256 of the certificate of their server CA's root.
+    pub pin: Digest,
+    pub network: &'a Arc<dyn Network>,
+    pub clock: &'a TlsClock,
+}
+
+/// No server of a token did what it was asked for.
+#[derive(Debug)]
+pub(crate) enum FirstContactError {
+    /// One refused, and the others would refuse too.
+    Refused { address: String, reason: String },
+    /// None could be asked; each address with what happened.
+    Unreachable { tried: String },
+    /// A server was reachable, and its certificate was rejected. `tried` includes the remedy.
+    Untrusted { tried: String },
+}
+
+impl FirstContact<'_> {
+    /// Asks one server after the other; answers who has answered, and what.
+    pub(crate) async fn ask<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<(String, T), FirstContactError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let (mut tried, mut is_untrusted) = (Vec::new(), false);
+        for address in self.addresses {
+            let answer = match self.channel(address).await {
+                Ok(channel) => call(channel).await,
+                Err(error) => {
+                    let refusal = find_cause::<PeerRefusal>(&error);
+                    is_untrusted |= refusal.is_some();
+                    Err(Status::unavailable(refusal.map_or_else(|| chain_of(&error), ToString::to_string)))
+                }
+            };
+            let address = address.clone();
+            match answer {
+                Ok(answer) => return Ok((address, answer)),
+                Err(status) if is_final(&status) => {
+                    return Err(FirstContactError::Refused { address, reason: status.message().into() });
+                }
+                Err(status) => tried.push(format!("{address}: {}", reason(&status))),
+            }
+        }
+        let tried = tried.join("; ");
+        Err(if is_untrusted {
+            FirstContactError::Untrusted { tried }
+        } else {
+            FirstContactError::Unreachable { tried }
+        })
+    }
+
+    async fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+        let roots = ServerRoots::Pinned(self.pin);
+        let dialer = ClientDialer::new(self.network.clone(), roots, self.clock, Alpn::Http2);
+        let address = address.to_owned();
+        let dial = move || {
+            let (dialer, address) = (dialer.clone(), address.clone());
+            async move { dialer.dial(&address).await.map(|stream| Box::new(stream) as BoxedStream) }
+        };
+        connect(|endpoint| endpoint, dial).await
+    }
+}
+
+/// Whether another server would answer the same.
+fn is_final(status: &Status) -> bool {
+    let finals = [Code::PermissionDenied, Code::InvalidArgument, Code::FailedPrecondition, Code::AlreadyExists];
+    finals.contains(&status.code())
+}

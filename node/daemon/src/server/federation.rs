@@ -1,0 +1,7 @@
+//! Connects this server to other datacenters and to federated trust domains.
+
+pub(crate) mod bundle_fetch_status;
+pub mod forwarding;
+pub mod refresh_hint;
+pub mod secondary;
+pub mod wan;

@@ -1,0 +1,524 @@
+//! What the federation needs of this server: its replicated log, its CA provider, and the way to other datacenters' servers.
+
+pub(crate) mod nat;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    Command, Outcome, State, WatchKey,
+    federation::{Change, Cursor, Datacenter, Table},
+    id::{Digest, FeatureLevel, NodeId, Revision},
+    key::{Der, PublicKey},
+    root::Root,
+    rotation::Standing,
+    spiffe::Name,
+    time::Timestamp,
+    x509::authority::SignedCertificate,
+};
+use carrack_base::{
+    keys::serial::random_serial,
+    log,
+    tls::{error::TlsFailure, wan_dialer::WanDialer},
+};
+use carrack_federation::{
+    Announcement, Digests, Following, FromPrimary, Heard, IssuerSigner, Log, LogError, WanError,
+    ports::{IssuerAsked, IssuerToSign},
+};
+use carrack_integrations::provider;
+use carrack_proto::{
+    convert::wan::{
+        cursor_to_wire, der_from_wire, der_to_wire, ending_digest, followed_digest, heard_from_wire,
+        rotation::standing_to_wire, servers_to_wire, table_to_wire,
+    },
+    wan::{AnnounceRequest, FollowRequest, PublishJwtKeyRequest, SignIssuerRequest, wan_client::WanClient},
+};
+use carrack_raft::{
+    Replica,
+    error_chain::chain_of,
+    ports::{Entropy, Workers},
+};
+use futures::{
+    StreamExt,
+    future::{BoxFuture, FutureExt, join_all, select_all},
+    stream::FuturesUnordered,
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until, timeout},
+};
+use tonic::{
+    Code, Status,
+    transport::{Channel, Endpoint},
+};
+
+use self::nat::{keep_external_addresses, with_hosts_of};
+use crate::server::{
+    cluster::{absent_servers::Presence, discovery::Search},
+    grpc_client::{connect, reason, within},
+};
+
+/// The largest message between datacenters: some records of a table, or a client's request with its body.
+pub const WAN_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// How often a connection to another datacenter is probed, and how long it has to answer: a half-open one is found by it, and clients
+/// wait for nothing no longer than for both.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// How long reaching any server of another datacenter may take: longer than a lost SYN, and not so long that clients wait for nothing.
+const REACH_WITHIN: Duration = Duration::from_secs(4);
+/// How long it is believed that nobody there answers: a herd of clients does not dial for each of them.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// How long the primary may take to open a stream.
+const OPEN_WITHIN: Duration = Duration::from_secs(5);
+/// How long another datacenter may take to answer a request that is no stream.
+const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+
+/// The replicated log of this datacenter.
+pub struct ReplicaLog {
+    replica: Replica,
+    presence: Arc<Presence>,
+    workers: Arc<dyn Workers>,
+}
+
+impl ReplicaLog {
+    pub const fn new(replica: Replica, presence: Arc<Presence>, workers: Arc<dyn Workers>) -> Self {
+        Self { replica, presence, workers }
+    }
+}
+
+impl Log for ReplicaLog {
+    fn state(&self) -> State {
+        self.replica.state().state.clone()
+    }
+
+    fn log_time(&self) -> Timestamp {
+        self.replica.log_time()
+    }
+
+    fn confirmed(&self, within: Duration) -> BoxFuture<'_, Result<State, LogError>> {
+        async move {
+            let read = self.replica.read_linearizable(Instant::now() + within).await;
+            read.map(|applied| applied.state.clone()).map_err(|error| LogError(error.to_string()))
+        }
+        .boxed()
+    }
+
+    fn changed(&self, after: Vec<(WatchKey, Revision)>, deadline: Instant) -> BoxFuture<'_, ()> {
+        async move {
+            let changes = after.into_iter().map(|(key, revision)| {
+                async move {
+                    if let Err(error) = self.replica.wait_for(key, revision, deadline).await {
+                        log::debug!(%error, "a change is not waited for");
+                        sleep_until(deadline).await;
+                    }
+                }
+                .boxed()
+            });
+            let mut waits: Vec<BoxFuture<'_, ()>> = changes.collect();
+            waits.push(sleep_until(deadline).boxed());
+            select_all(waits).await;
+        }
+        .boxed()
+    }
+
+    fn applied(&self, index: u64, deadline: Instant) -> BoxFuture<'_, bool> {
+        async move { self.replica.wait_index(index, deadline).await.is_some() }.boxed()
+    }
+
+    fn absent(&self) -> BTreeSet<NodeId> {
+        self.presence.absent(&self.replica)
+    }
+
+    fn digest(
+        &self,
+        state: State,
+        table: Table,
+        reads: FeatureLevel,
+        ending_after: Option<Timestamp>,
+    ) -> BoxFuture<'_, Option<Digest>> {
+        async move {
+            let (done, digest) = oneshot::channel();
+            let work = async move {
+                let digest = match ending_after {
+                    None => followed_digest(&state, table, reads),
+                    Some(after) => ending_digest(&state, table, reads, after),
+                };
+                if done.send(digest).is_err() {
+                    log::debug!(%table, "the stream ended before its table was compared");
+                }
+            };
+            if let Err(error) = self.workers.run("followed-digest", work.boxed()) {
+                log::warn!(%error, %table, "a table is not compared between the datacenters");
+                return None;
+            }
+            digest.await.ok()?
+        }
+        .boxed()
+    }
+
+    fn propose(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Outcome, LogError>> {
+        async move {
+            let deadline = Instant::now() + within;
+            let proposed =
+                self.replica.propose(command, deadline).await.map_err(|error| LogError(error.to_string()))?;
+            self.replica.wait_index(proposed.index, deadline).await;
+            Ok(proposed.outcome)
+        }
+        .boxed()
+    }
+}
+
+/// Signs issuers of other datacenters with the CA provider.
+pub struct ProviderSigner {
+    pub providers: provider::Providers,
+    pub replica: Replica,
+    pub entropy: Arc<dyn Entropy>,
+}
+
+impl IssuerSigner for ProviderSigner {
+    fn sign<'a>(&'a self, root: &'a Root, issuer: IssuerToSign) -> BoxFuture<'a, Result<SignedCertificate, String>> {
+        async move {
+            let IssuerToSign { csr, datacenter, server, now, ttl } = issuer;
+            let serial = random_serial(&*self.entropy);
+            let to_sign = provider::IssuerToSign { csr, datacenter, server, now, ttl, serial };
+            let provider = self.providers.of(&self.replica.state().state, root).map_err(|error| chain_of(&error))?;
+            provider.sign_issuer(root, to_sign).await.map_err(|error| chain_of(&error))
+        }
+        .boxed()
+    }
+}
+
+/// Connections to servers of other datacenters: one at a time for each, to whichever of them answers.
+pub struct WanChannels {
+    dialer: WanDialer,
+    search: Arc<Search>,
+    ways: Mutex<BTreeMap<Name, Way>>,
+}
+
+/// The way to one datacenter.
+#[derive(Default)]
+struct Way {
+    /// The server that is spoken to, by its address.
+    open: Option<(String, Channel)>,
+    /// The addresses that were recorded when it was opened.
+    recorded: Vec<String>,
+    /// The address that failed last: the others are tried before it.
+    failed: Option<String>,
+    /// Until when nobody is dialled again, because nobody answered just now, and why.
+    unreachable: Option<(Instant, WanError)>,
+    /// Held while its servers are dialled: who wants to speak to them meanwhile waits for what comes of it.
+    dialling: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The failed attempts to connect to one datacenter.
+#[derive(Default)]
+struct Attempts {
+    /// Each address with its error.
+    errors: Vec<String>,
+    /// Whether a server was reachable and TLS failed.
+    has_tls_failure: bool,
+}
+
+impl Attempts {
+    fn into_error(mut self, datacenter: Name) -> WanError {
+        // The same failures give the same text, in whichever order they occurred.
+        self.errors.sort();
+        let reason =
+            if self.errors.is_empty() { "it has sent no address of a server".into() } else { self.errors.join("; ") };
+        if self.has_tls_failure {
+            WanError::Tls { datacenter, reason }
+        } else {
+            WanError::Unreachable { datacenter, reason }
+        }
+    }
+}
+
+/// A server of another datacenter.
+pub struct Reached {
+    pub channel: Channel,
+    pub datacenter: Name,
+    address: String,
+}
+
+impl Reached {
+    fn wan(&self) -> WanClient<Channel> {
+        let client = WanClient::new(self.channel.clone());
+        client.max_decoding_message_size(WAN_MESSAGE_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX)
+    }
+}
+
+impl WanChannels {
+    pub fn new(dialer: WanDialer, search: Arc<Search>) -> Self {
+        Self { dialer, search, ways: Mutex::default() }
+    }
+
+    /// The server in use, or of the next that can be reached.
+    pub(crate) async fn reach(&self, datacenter: &Datacenter) -> Result<Reached, WanError> {
+        let (address, channel) = self.channel(datacenter).await?;
+        Ok(Reached { channel, datacenter: datacenter.name.clone(), address })
+    }
+
+    async fn channel(&self, datacenter: &Datacenter) -> Result<(String, Channel), WanError> {
+        if let Some(known) = self.known(datacenter) {
+            return known;
+        }
+        let name = &datacenter.name;
+        let dialling = self.lock().entry(name.clone()).or_default().dialling.clone();
+        let _turn = dialling.lock().await;
+        if let Some(known) = self.known(datacenter) {
+            return known;
+        }
+        let (first, last) = self.in_turn(datacenter);
+        let mut tried = Attempts::default();
+        for addresses in [first, last] {
+            if let Some(open) = self.open(datacenter, &addresses, &mut tried).await {
+                return Ok(open);
+            }
+        }
+        // None is where it was: a configured server may say where they are now.
+        let (found, mut failures) = self.search.wan_addresses_of(name).await;
+        tried.errors.append(&mut failures);
+        if let Some(open) = self.open(datacenter, &found, &mut tried).await {
+            return Ok(open);
+        }
+        // Behind NAT, it reports internal addresses, and the configured host is its external one.
+        let mut external = with_hosts_of(&self.search.configured, &found);
+        external.retain(|address| !found.contains(address) && !datacenter.wan_addresses.contains(address));
+        if let Some(open) = self.open(datacenter, &external, &mut tried).await {
+            return Ok(open);
+        }
+        let error = tried.into_error(name.clone());
+        self.lock().entry(name.clone()).or_default().unreachable = Some((Instant::now() + ASK_AGAIN, error.clone()));
+        Err(error)
+    }
+
+    /// Opens the way to whichever of these addresses answers first; what happened to each if none does.
+    async fn open(
+        &self,
+        datacenter: &Datacenter,
+        addresses: &[String],
+        tried: &mut Attempts,
+    ) -> Option<(String, Channel)> {
+        match timeout(REACH_WITHIN, self.race(&datacenter.name, addresses, tried)).await {
+            Ok(Some(open)) => {
+                let mut ways = self.lock();
+                let way = ways.entry(datacenter.name.clone()).or_default();
+                (way.open, way.failed, way.unreachable) = (Some(open.clone()), None, None);
+                way.recorded.clone_from(&datacenter.wan_addresses);
+                Some(open)
+            }
+            Ok(None) => None,
+            Err(_) => {
+                tried.errors.push(format!("{}: no answer within {} s", addresses.join(", "), REACH_WITHIN.as_secs()));
+                None
+            }
+        }
+    }
+
+    /// The server in use, or why none can be reached, if that is known.
+    fn known(&self, datacenter: &Datacenter) -> Option<Result<(String, Channel), WanError>> {
+        let ways = self.lock();
+        let way = ways.get(&datacenter.name)?;
+        // One that was found elsewhere is spoken to until another record says where they are.
+        let is_there =
+            |address: &String| datacenter.wan_addresses.contains(address) || datacenter.wan_addresses == way.recorded;
+        if let Some(open) = way.open.clone().filter(|(address, _)| is_there(address)) {
+            return Some(Ok(open));
+        }
+        let (_, error) = way.unreachable.clone().filter(|(until, _)| Instant::now() < *until)?;
+        Some(Err(error))
+    }
+
+    /// Dials all of them at once; the first that answers is taken. Failures are added to `tried`.
+    async fn race(&self, datacenter: &Name, addresses: &[String], tried: &mut Attempts) -> Option<(String, Channel)> {
+        let dialing = addresses.iter().map(|address| async move { (address, self.connect(datacenter, address).await) });
+        let mut dialing: FuturesUnordered<_> = dialing.collect();
+        while let Some((address, connected)) = dialing.next().await {
+            match connected {
+                Ok(channel) => return Some((address.clone(), channel)),
+                Err(error) => {
+                    tried.has_tls_failure |= TlsFailure::find(&error).is_some();
+                    tried.errors.push(format!("{address}: {}", chain_of(&error)));
+                }
+            }
+        }
+        None
+    }
+
+    /// The addresses, and apart from them the one that failed last.
+    fn in_turn(&self, datacenter: &Datacenter) -> (Vec<String>, Vec<String>) {
+        let failed = self.lock().get(&datacenter.name).and_then(|way| way.failed.clone());
+        datacenter.wan_addresses.iter().cloned().partition(|address| Some(address) != failed.as_ref())
+    }
+
+    async fn connect(&self, datacenter: &Name, address: &str) -> Result<Channel, tonic::transport::Error> {
+        let (dialer, name, address) = (self.dialer.clone(), datacenter.clone(), address.to_owned());
+        let dial = move || {
+            let (dialer, name, address) = (dialer.clone(), name.clone(), address.clone());
+            async move { dialer.connect_confirmed(&name, &address).await }
+        };
+        let settings = |endpoint: Endpoint| {
+            endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE).keep_alive_while_idle(true)
+        };
+        connect(settings, dial).await
+    }
+
+    /// What a failed request says; after a failure of the connection or of the server, the next request goes to another server.
+    pub fn failed(&self, reached: &Reached, status: &Status) -> WanError {
+        let refusals = [
+            Code::PermissionDenied,
+            Code::InvalidArgument,
+            Code::FailedPrecondition,
+            Code::AlreadyExists,
+            Code::NotFound,
+            Code::Unauthenticated,
+            Code::Unimplemented,
+            Code::OutOfRange,
+        ];
+        let datacenter = reached.datacenter.clone();
+        if refusals.contains(&status.code()) {
+            return WanError::Refused { datacenter, reason: status.message().into() };
+        }
+        if status.code() == Code::ResourceExhausted {
+            return WanError::Busy { datacenter, reason: status.message().into() };
+        }
+        self.leave(&datacenter, &reached.address);
+        WanError::Unreachable { datacenter, reason: reason(status) }
+    }
+
+    /// Whether `datacenter` refuses this datacenter as unknown, and none of its servers accepts it.
+    pub(crate) async fn is_unknown_to(&self, datacenter: &Datacenter) -> bool {
+        let probe = |address| timeout(REACH_WITHIN, self.dialer.connect_confirmed(&datacenter.name, address));
+        let results = join_all(datacenter.wan_addresses.iter().map(String::as_str).map(probe)).await;
+        let is_unknown = |error| matches!(TlsFailure::find(error), Some(TlsFailure::NotFederated));
+        let finished = || results.iter().flatten();
+        finished().all(Result::is_err) && finished().any(|result| result.as_ref().is_err_and(|error| is_unknown(error)))
+    }
+
+    /// Speaks to another server of a datacenter next, if it is this one that is spoken to.
+    fn leave(&self, datacenter: &Name, address: &str) {
+        let mut ways = self.lock();
+        let way = ways.entry(datacenter.clone()).or_default();
+        if way.open.as_ref().is_some_and(|(open, _)| address == open) {
+            let failed = way.open.take().map(|(open, _)| open);
+            way.failed = failed;
+        }
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Name, Way>> {
+        self.ways.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The way from this datacenter to the primary.
+pub struct ToPrimary(pub Arc<WanChannels>);
+
+impl FromPrimary for ToPrimary {
+    fn follow<'a>(
+        &'a self,
+        primary: &'a Datacenter,
+        table: Table,
+        from: Cursor,
+        reads: FeatureLevel,
+    ) -> BoxFuture<'a, Result<Following, WanError>> {
+        async move {
+            let reached = self.0.reach(primary).await?;
+            let from = Some(cursor_to_wire(&from));
+            let request = FollowRequest { table: table_to_wire(table).into(), from, reads: reads.0 };
+            let opened = timeout(OPEN_WITHIN, async { reached.wan().follow(request).await }).await;
+            let opened = opened.unwrap_or_else(|_| {
+                let reason = format!("no stream was opened within {} s", OPEN_WITHIN.as_secs());
+                Err(Status::deadline_exceeded(reason))
+            });
+            let opened = opened.map_err(|status| self.0.failed(&reached, &status))?;
+            let (channels, server) = (self.0.clone(), reached.address.clone());
+            let recorded = primary.wan_addresses.clone();
+            let heard = opened.into_inner().map(move |item| {
+                let response = item.map_err(|status| channels.failed(&reached, &status))?;
+                let unreadable = |error: &dyn std::error::Error| WanError::Unreadable {
+                    datacenter: reached.datacenter.clone(),
+                    reason: error.to_string(),
+                };
+                let digest = |bytes: &[u8]| bytes.try_into().ok().map(Digest);
+                let ending =
+                    digest(&response.ending_digest).map(|digest| (Timestamp(response.ending_after_ms), digest));
+                let digests = Digests { lasting: digest(&response.digest), ending };
+                let (mut change, to, is_all, primary_revision) =
+                    heard_from_wire(response).map_err(|error| unreadable(&error))?;
+                if let Change::DatacentersAndServers(all) = &mut change
+                    && let Some(primary) = all.iter_mut().find(|known| known.datacenter.is_primary)
+                {
+                    keep_external_addresses(&mut primary.datacenter.wan_addresses, &reached.address, &recorded);
+                }
+                Ok(Heard { change, to, is_all, primary_revision, digests })
+            });
+            Ok(Following { server, heard: heard.boxed() })
+        }
+        .boxed()
+    }
+
+    fn distrust(&self, primary: &Datacenter, server: &str) {
+        self.0.leave(&primary.name, server);
+    }
+
+    fn sign_issuer<'a>(&'a self, primary: &'a Datacenter, asked: IssuerAsked) -> BoxFuture<'a, Result<Der, WanError>> {
+        async move {
+            let reached = self.0.reach(primary).await?;
+            let request = SignIssuerRequest {
+                node_id: asked.node.0,
+                node_name: asked.node_name.to_string(),
+                root: asked.root.0.to_vec().into(),
+                csr: der_to_wire(&asked.csr),
+            };
+            let mut client = reached.wan();
+            let signed =
+                within(ANSWER_WITHIN, request, |request| async move { client.sign_issuer(request).await }).await;
+            let signed = signed.map_err(|status| self.0.failed(&reached, &status))?;
+            Ok(der_from_wire(&signed.certificate))
+        }
+        .boxed()
+    }
+
+    fn announce<'a>(&'a self, primary: &'a Datacenter, told: Announcement) -> BoxFuture<'a, Result<(), WanError>> {
+        async move {
+            let reached = self.0.reach(primary).await?;
+            let request = AnnounceRequest {
+                server_roots: told.facts.server_roots.iter().map(der_to_wire).collect(),
+                wan_addresses: told.facts.wan_addresses,
+                servers: Some(servers_to_wire(&told.servers)),
+                reads: told.reads.0,
+                deleted_namespaces: told.deleted_namespaces.iter().map(Name::to_string).collect(),
+                jwt_keys: told.jwt_keys.iter().map(|id| id.0.to_vec().into()).collect(),
+                refresh_hint_seconds: told.refresh_hint.map_or(0, |hint| hint.as_secs()),
+            };
+            let mut client = reached.wan();
+            let told = within(ANSWER_WITHIN, request, |request| async move { client.announce(request).await }).await;
+            told.map(drop).map_err(|status| self.0.failed(&reached, &status))
+        }
+        .boxed()
+    }
+
+    fn stand<'a>(&'a self, primary: &'a Datacenter, standing: Standing) -> BoxFuture<'a, Result<(), WanError>> {
+        async move {
+            let reached = self.0.reach(primary).await?;
+            let mut client = reached.wan();
+            let request = standing_to_wire(&standing);
+            let told = within(ANSWER_WITHIN, request, |request| async move { client.stand(request).await }).await;
+            told.map(drop).map_err(|status| self.0.failed(&reached, &status))
+        }
+        .boxed()
+    }
+
+    fn publish_jwt_key<'a>(&'a self, primary: &'a Datacenter, key: PublicKey) -> BoxFuture<'a, Result<(), WanError>> {
+        async move {
+            let reached = self.0.reach(primary).await?;
+            let mut client = reached.wan();
+            let request = PublishJwtKeyRequest { public_key: der_to_wire(&key.spki) };
+            let told = within(ANSWER_WITHIN, request, |request| async move { client.publish_jwt_key(request).await });
+            told.await.map(drop).map_err(|status| self.0.failed(&reached, &status))
+        }
+        .boxed()
+    }
+}

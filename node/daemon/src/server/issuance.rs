@@ -1,0 +1,10 @@
+//! Issues certificates and JWT-SVIDs, and maintains this server's signing keys.
+
+pub mod halt_timer;
+pub mod issuer_renewal;
+pub mod jwt_key_task;
+pub mod jwt_keys;
+pub mod linkerd_identity;
+pub mod listener_leaf;
+pub mod rate_limit;
+pub mod service;

@@ -1,0 +1,326 @@
+//! This server's issuer: a key made here, a request through the log, the leader's answer checked and put to work.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    federation::Table,
+    id::{KeyId, NodeId, Revision},
+    issuer::{Issuer, IssuerPhase, IssuerRequest},
+    plan::renew::{LOOK_AGAIN, OwnIssuer, issuer_renewed_at, own_issuers, to_ask},
+    root::Ca,
+    time::Timestamp,
+    x509::{
+        CertificateFacts, RequestedName, build_csr,
+        chain::check_issuer,
+        csr::{CsrLimits, VerifiedIssuerCsr},
+        served_chain::Above,
+    },
+};
+use carrack_base::{keys::server_keys::ServerKeys, log};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::Instant;
+
+use super::service::{ActiveIssuer, IssuingDesk};
+use crate::server::reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task};
+
+/// The name of this task in status.
+pub const OWN_ISSUER: &str = "own issuer";
+
+/// The issuers that this process has asked for, and when each came. Where the log's time is ahead by as much as issuers live, one that is dated
+/// rightly can be due for renewal as it comes: the next one would be no better, and half of what is left of it passes first.
+#[derive(Default)]
+struct FreshIssuers(Mutex<BTreeMap<KeyId, Option<Timestamp>>>);
+
+impl FreshIssuers {
+    fn expect(&self, issuer: KeyId) {
+        self.lock().insert(issuer, None);
+    }
+
+    fn has(&self, issuer: &KeyId) -> bool {
+        self.lock().contains_key(issuer)
+    }
+
+    /// Until when none is asked for, by root, because of an issuer that signs.
+    fn rest(&self, state: &State, now: Timestamp, signs: impl Fn(&Issuer) -> bool) -> BTreeMap<KeyId, Timestamp> {
+        let mut fresh = self.lock();
+        let is_asked_for = |id: &KeyId| state.issuer_requests().any(|request| request.key == *id);
+        fresh.retain(|id, _| state.issuer(id).is_some() || is_asked_for(id));
+        let rests = fresh.iter_mut().filter_map(|(id, came_at)| {
+            let issuer = state.issuer(id).filter(|issuer| signs(issuer))?;
+            let came_at = *came_at.get_or_insert(now);
+            let until = came_at.plus(issuer.not_after.since(came_at) / 2);
+            (issuer_renewed_at(issuer) <= came_at && now < until).then_some((issuer.root, until))
+        });
+        rests.collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyId, Option<Timestamp>>> {
+        // Each change is whole: a panic leaves nothing half done.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// In a secondary: the issuers that have not begun by the clocks here, by root. Another one helps if the primary's clocks were ahead and are
+/// right again; if those here are behind, each one is the same. The server cannot tell which, so the pauses between them grow.
+#[derive(Default)]
+struct Early(Mutex<BTreeMap<KeyId, Wait>>);
+
+impl Early {
+    /// Until when none is asked for in the place of these, by root.
+    fn rest<'a>(&self, early: impl Iterator<Item = &'a Issuer>, now: Timestamp) -> BTreeMap<KeyId, Timestamp> {
+        let mut waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (former, mut rests) = (std::mem::take(&mut *waits), BTreeMap::new());
+        for issuer in early {
+            let wait = Wait::after(former.get(&issuer.root).copied(), issuer.id, now);
+            waits.insert(issuer.root, wait);
+            let until = wait.since.plus(wait.patience).min(issuer_renewed_at(issuer));
+            rests.extend((now < until).then_some((issuer.root, until)));
+        }
+        rests
+    }
+}
+
+/// In a secondary: since when the server has waited for the answer to one request, and for how long it does. The primary answers one key with
+/// one certificate, and what it signed while its clocks were hours ahead is not valid here: only another key helps.
+#[derive(Default)]
+struct Waiting(Mutex<Option<Wait>>);
+
+#[derive(Clone, Copy)]
+struct Wait {
+    key: KeyId,
+    since: Timestamp,
+    patience: Duration,
+}
+
+impl Wait {
+    const PATIENCE_MIN: Duration = Duration::from_secs(60);
+    /// Each answer stays recorded in the primary until it ends.
+    const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+
+    /// The wait for a key: `former` goes on if it is for the same one, and otherwise a wait twice as long begins.
+    fn after(former: Option<Self>, key: KeyId, now: Timestamp) -> Self {
+        match former {
+            Some(wait) if wait.key == key => Self { since: wait.since.min(now), ..wait },
+            Some(wait) => Self { key, since: now, patience: (wait.patience * 2).min(Self::PATIENCE_MAX) },
+            None => Self { key, since: now, patience: Self::PATIENCE_MIN },
+        }
+    }
+}
+
+impl Waiting {
+    /// The key that is waited for in vain: the primary was heard for long enough, and has not given a certificate that is valid here.
+    fn in_vain(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
+        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let request = state.issuer_requests().find(|request| request.node == node);
+        let Some(request) = request.filter(|_| state.primary().is_some() && !state.is_halted()) else {
+            *waiting = None;
+            return None;
+        };
+        let wait = Wait::after(*waiting, request.key, now);
+        *waiting = Some(wait);
+        let was_heard = state.progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
+        (was_heard && now >= wait.since.plus(wait.patience)).then_some(wait.key)
+    }
+}
+
+/// Keeps this server able to sign.
+pub struct OwnIssuerTask {
+    node: NodeId,
+    replica: Replica,
+    keys: Arc<ServerKeys>,
+    desk: Arc<IssuingDesk>,
+    fresh: FreshIssuers,
+    early: Early,
+    waiting: Waiting,
+}
+
+impl Task for OwnIssuerTask {
+    fn name(&self) -> &'static str {
+        OWN_ISSUER
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Mesh), WatchKey::Issuers, WatchKey::CaConfig, WatchKey::Members, WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move { self.keep_issuers(&observed.state).await }.boxed()
+    }
+}
+
+impl OwnIssuerTask {
+    pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, desk: Arc<IssuingDesk>) -> Self {
+        Self {
+            node,
+            replica,
+            keys,
+            desk,
+            fresh: FreshIssuers::default(),
+            early: Early::default(),
+            waiting: Waiting::default(),
+        }
+    }
+
+    async fn keep_issuers(&self, state: &State) -> Result<Step, StepError> {
+        if state.member(self.node).is_none() {
+            self.desk.withdraw();
+            return Ok(Step::Idle(LOOK_AGAIN));
+        }
+        self.keep_certified_key(state)?;
+        let held = self.keys.held_issuers()?;
+        if let Err(error) = self.put_to_work(state, &held) {
+            // What signs now may be retired: nothing that it signed would be recorded, and this server would not say so.
+            let is_live = self.desk.issuer().and_then(|id| state.issuer(&id)).is_some_and(|issuer| self.is_own(issuer));
+            if !is_live {
+                self.desk.withdraw();
+            }
+            return Err(error);
+        }
+        let now = self.replica.log_time();
+        let mut pause = LOOK_AGAIN;
+        let in_vain = self.waiting.in_vain(state, self.node, now);
+        let own = own_issuers(state, self.node, now, |id| held.contains(id) && Some(*id) != in_vain);
+        let rests = self.rests(state, now, &held);
+        if let Some(root) = to_ask(&own, |root| rests.contains_key(root)) {
+            self.ask(root, in_vain).await?;
+            return Ok(Step::Acted);
+        }
+        for until in rests.values() {
+            pause = pause.min(until.since(now));
+        }
+        for own in own {
+            if let OwnIssuer::Good { renew_at, .. } = own {
+                pause = pause.min(renew_at.since(now));
+            }
+        }
+        self.delete_retired_keys(state).await?;
+        Ok(Step::Idle(pause))
+    }
+
+    /// Until when this server asks for no issuer, by root.
+    fn rests(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
+        let signs = |issuer: &Issuer| self.is_own(issuer) && held.contains(&issuer.id);
+        let mut rests = self.fresh.rest(state, now, signs);
+        if state.primary().is_some() {
+            let clocks = state.clock().by_clocks(now);
+            let early = state.issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
+            rests.extend(self.early.rest(early.map(|issuer| &**issuer), now));
+        }
+        rests
+    }
+
+    /// A key whose certificate is recorded, under whichever root, waits no more: the next one does not take its place.
+    fn keep_certified_key(&self, state: &State) -> Result<(), StepError> {
+        let (held, active) = (self.keys.held_issuers()?, self.keys.issuers()?);
+        for id in held.into_iter().filter(|id| !active.contains(id)) {
+            if state.issuer(&id).is_some_and(|issuer| self.is_own(issuer)) {
+                self.keys.activate_issuer(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for an issuer with a new key: decided on a linearizable read, because a server that has just restarted may not have
+    /// applied yet that it has asked, or was answered.
+    async fn ask(&self, root: KeyId, in_vain: Option<KeyId>) -> Result<(), StepError> {
+        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_WITHIN).await?;
+        let state = &read.state;
+        self.keep_certified_key(state)?;
+        let held = self.keys.held_issuers()?;
+        let has_key = |id: &KeyId| held.contains(id) && Some(*id) != in_vain;
+        let now = self.replica.log_time();
+        let (own, rests) = (own_issuers(state, self.node, now, has_key), self.rests(state, now, &held));
+        if to_ask(&own, |root| rests.contains_key(root)) != Some(root) {
+            return Ok(());
+        }
+        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let key = self.keys.new_issuer_key(state.ca_config().config.key_kind)?;
+        let signer = self.keys.signer(&key)?;
+        let csr = build_csr(&*signer, &RequestedName::Issuer(&cluster.trust_domain))?;
+        let public_key = signer.public_key();
+        let request = IssuerRequest {
+            node: self.node,
+            root,
+            csr,
+            key: public_key.id,
+            key_kind: public_key.kind,
+            revision: Revision::default(),
+        };
+        let proposed = self.replica.propose(Command::RequestIssuer(request), Instant::now() + PROPOSE_WITHIN).await?;
+        proposed.outcome.accepted()?;
+        self.fresh.expect(public_key.id);
+        // The next look must see the request, or it would be made again.
+        self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
+        Ok(())
+    }
+
+    /// Gives the desk the newest live issuer under the active root whose key is here. One whose key is gone is replaced.
+    fn put_to_work(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
+        let (active, now) = (state.roots(Ca::Mesh).active(), self.replica.log_time());
+        let newest = active.and_then(|root| {
+            let own = state.issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
+            // One that has ended is recorded for a while after the datacenter slept; one that has not begun was made by wrong clocks.
+            let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
+            let own = own.filter(|issuer| held.contains(&issuer.id) && is_valid(issuer));
+            own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
+        });
+        let Some((root, issuer)) = newest else {
+            self.desk.withdraw();
+            return Ok(());
+        };
+        let former = root.bridge.as_ref().and_then(|bridge| state.roots(Ca::Mesh).find(&bridge.signed_by));
+        let above = Above::new(root, former.map(|former| &**former))?;
+        if self.desk.works_with(&issuer.id, &above) {
+            return Ok(());
+        }
+        let key = self.keys.activate_issuer(issuer.id)?;
+        let signer = self.keys.signer(&key)?;
+        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
+        let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
+        let certificate = issuer.certificate.as_bytes();
+        check_issuer(certificate, signer.public_key(), &root_facts, &trust_domain, self.replica.log_time())?;
+        // A key that signs what nobody can verify is found here, and not by every client.
+        let test = build_csr(&*signer, &RequestedName::Issuer(&trust_domain))?;
+        if let Err(error) = VerifiedIssuerCsr::verify(test.as_bytes(), &CsrLimits::default()) {
+            self.keys.delete_issuer(issuer.id)?;
+            let text =
+                format!("the key of issuer {} signs wrongly and is deleted; another issuer is asked for", issuer.id);
+            return Err(StepError::from(format!("{text}: {error}")));
+        }
+        self.desk.work_with(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
+        log::info!(issuer = %issuer.id, root = %root.made.id, until = %issuer.not_after, "this server issues");
+        Ok(())
+    }
+
+    fn is_own(&self, issuer: &Issuer) -> bool {
+        issuer.node == self.node && issuer.phase == IssuerPhase::Live
+    }
+
+    /// Deletes the keys of issuers that sign nothing more: decided on a linearizable read, because a server that has just
+    /// restarted may not have applied yet what makes a key a live one.
+    async fn delete_retired_keys(&self, state: &State) -> Result<(), StepError> {
+        let is_live = |state: &State, id: &KeyId| state.issuer(id).is_some_and(|issuer| self.is_own(issuer));
+        let held = self.keys.issuers()?;
+        if held.iter().all(|id| is_live(state, id)) {
+            return Ok(());
+        }
+        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_WITHIN).await?;
+        for id in held {
+            if !is_live(&read.state, &id) {
+                self.keys.delete_issuer(id)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! Publishes this server's JWT key at startup, and each later key ahead of its use, so that verifiers have a key before it signs.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use carrack_authority::{WatchKey, plan::renew::LOOK_AGAIN};
+use carrack_base::log;
+use carrack_raft::{AppliedState, error_chain::chain_of};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::server::{
+    context::Context,
+    reconciler::{Runs, Step, StepError, Task},
+};
+
+/// The first delay after a failure. It doubles up to [`RETRY_MAX`].
+const RETRY_MIN: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Earlier failures are expected at startup, while the datacenter has no leader.
+const FAILURES_BEFORE_WARNING: u32 = 5;
+
+/// Publishes JWT keys when they are due.
+///
+/// A failure is logged but is not a problem in `status`: many datacenters never sign a JWT-SVID, and a request reports its own error.
+pub struct JwtKeyTask {
+    context: Arc<Context>,
+    consecutive_failures: AtomicU32,
+}
+
+impl JwtKeyTask {
+    /// Creates the task for the server of `context`.
+    pub const fn new(context: Arc<Context>) -> Self {
+        Self { context, consecutive_failures: AtomicU32::new(0) }
+    }
+}
+
+impl Task for JwtKeyTask {
+    fn name(&self) -> &'static str {
+        "publish the JWT key"
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::JwtKeys, WatchKey::Cluster, WatchKey::Members, WatchKey::Issuers]
+    }
+
+    fn step(&self, _observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let Err(error) = self.context.svids.keys.publish_if_due().await else {
+                self.consecutive_failures.store(0, Ordering::Relaxed);
+                return Ok(Step::Idle(LOOK_AGAIN));
+            };
+            let (earlier, error) = (self.consecutive_failures.fetch_add(1, Ordering::Relaxed), chain_of(&*error));
+            if earlier == FAILURES_BEFORE_WARNING {
+                log::warn!(%error, "cannot publish this server's next JWT key; retrying in the background");
+            } else {
+                log::debug!(%error, "cannot publish this server's next JWT key");
+            }
+            Ok(Step::Idle(RETRY_MIN.saturating_mul(2_u32.saturating_pow(earlier)).min(RETRY_MAX)))
+        }
+        .boxed()
+    }
+}

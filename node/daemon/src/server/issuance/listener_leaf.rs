@@ -1,0 +1,128 @@
+//! Leaves of the mesh that this server itself shows: on listeners whose clients know it by a name of the mesh, and not by the server CA.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    State, WatchKey,
+    id::KeyId,
+    issuance::Keeper,
+    key::KeyKind,
+    plan::renew::{LOOK_AGAIN, renew_at},
+    root::{Ca, RootPhase},
+    spiffe::{Identity, SpiffeId, SpiffePath},
+    time::Timestamp,
+    x509::request::{RequestedName, build_csr},
+};
+use carrack_base::{keys::server_keys::ServerCredential, log, tls::identity::ServerIdentity};
+use carrack_raft::AppliedState;
+use futures::future::{BoxFuture, FutureExt};
+
+use super::service::{DnsNames, Granted, IssueRequest};
+use crate::server::{
+    cluster::transport::chain_pem,
+    context::Context,
+    reconciler::{Runs, Step, StepError, Task},
+};
+
+/// How often it is looked whether this server has an issuer: it has none for its first moments.
+const ISSUER_EVERY: Duration = Duration::from_secs(1);
+
+/// The leaf of one listener.
+pub struct OwnLeaf {
+    /// What the listener shows.
+    pub shown: Arc<ServerIdentity>,
+    /// Which of this server's leaves it is.
+    slot: &'static str,
+    /// What is said of it in status.
+    about: &'static str,
+    identity: fn(&Context) -> Result<Identity, StepError>,
+    kept: Mutex<Option<Kept>>,
+}
+
+/// When the shown leaf is renewed.
+#[derive(Clone, Copy)]
+struct Kept {
+    issuer: KeyId,
+    at: Timestamp,
+}
+
+impl OwnLeaf {
+    pub fn new(slot: &'static str, about: &'static str, identity: fn(&Context) -> Result<Identity, StepError>) -> Self {
+        Self { shown: Arc::default(), slot, about, identity, kept: Mutex::default() }
+    }
+
+    /// One with the server's own name in the mesh.
+    pub fn of_server() -> Self {
+        Self::new("bundle", "certificate for other trust domains", |context| {
+            let own = &context.identity;
+            let path = SpiffePath::Server { datacenter: own.datacenter.clone() };
+            Ok(Identity::Spiffe(SpiffeId { trust_domain: own.trust_domain.clone(), path }))
+        })
+    }
+}
+
+/// Keeps the leaf of a listener fresh.
+pub struct OwnLeafTask {
+    pub context: Arc<Context>,
+    pub leaf: Arc<OwnLeaf>,
+}
+
+impl Task for OwnLeafTask {
+    fn name(&self) -> &'static str {
+        self.leaf.about
+    }
+
+    fn runs(&self) -> Runs {
+        Runs::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Mesh), WatchKey::Issuers, WatchKey::RevokedIssuers, WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move { self.keep(&observed.state).await }.boxed()
+    }
+}
+
+impl OwnLeafTask {
+    async fn keep(&self, state: &State) -> Result<Step, StepError> {
+        if self.context.desk.issuer().is_none() {
+            return Ok(Step::Idle(ISSUER_EVERY));
+        }
+        let now = self.context.replica.log_time();
+        let kept = *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        match kept.filter(|kept| kept.at > now && is_good(state, &kept.issuer)) {
+            Some(kept) => Ok(Step::Idle(kept.at.since(now).min(LOOK_AGAIN))),
+            None => self.renew().await,
+        }
+    }
+
+    async fn renew(&self) -> Result<Step, StepError> {
+        let context = &self.context;
+        let identity = (self.leaf.identity)(context)?;
+        let key = context.key_maker.make(KeyKind::EcP256)?;
+        let signer = context.key_maker.signer(&key)?;
+        let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
+        let (keeper, slot) = (Keeper::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
+        let (granted, dns_names) = (Granted::Server, DnsNames::AsAsked);
+        let issued = context.desk.issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names }).await?;
+        let chain_pem = chain_pem(&issued.certificate, &issued.chain);
+        self.leaf.shown.show(&ServerCredential { key, chain_pem })?;
+        let issuance = &issued.issuance;
+        let at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
+        let kept = Kept { issuer: issuance.issuer, at };
+        *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
+        log::info!(name = %identity, until = %issuance.not_after, "this server shows a leaf of the mesh");
+        Ok(Step::Acted)
+    }
+}
+
+/// Whether leaves of this issuer go on being trusted: its root is the active one, and nobody has revoked it.
+fn is_good(state: &State, issuer: &KeyId) -> bool {
+    let root = state.issuer(issuer).and_then(|issuer| state.roots(Ca::Mesh).find(&issuer.root));
+    root.is_some_and(|root| root.phase == RootPhase::Active) && state.revoked_issuers().find(issuer).is_none()
+}

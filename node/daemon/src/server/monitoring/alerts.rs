@@ -1,0 +1,246 @@
+//! Compromised roots and stalled rotations, for `carrack status` and the metrics of every server.
+//!
+//! Only the primary records compromised servers and rotations. A secondary uses the primary's report, and the taints that it replicates.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use carrack_authority::{
+    State,
+    compromise::CompromisedServer,
+    federation::Datacenter,
+    id::{KeyId, NodeId},
+    plan::{
+        compromise::{self, Response, respond},
+        rotate::{LacksHere, Next, Waits, rotate},
+    },
+    root::{Ca, Root, RootPhase},
+    rotation::{Rotation, RotationCause},
+    spiffe::Name,
+    time::Timestamp,
+};
+
+use super::reports::lock;
+use crate::{leader::rotate::ROTATE, server::context::Context};
+
+/// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two minutes.
+const STALLED_AFTER: Duration = Duration::from_secs(300);
+
+/// A compromised or tainted root that is still in the trust bundle.
+#[derive(Clone, Debug)]
+pub struct RootAlert {
+    /// The root.
+    pub id: KeyId,
+    /// Whether this datacenter issues certificates under it.
+    pub is_active: bool,
+    /// The problem, with the commands that resolve it.
+    pub problem: String,
+}
+
+fn primary(state: &State) -> Option<&Datacenter> {
+    state.datacenter(state.primary()?).map(|primary| &**primary)
+}
+
+/// The compromised and tainted roots in this datacenter's trust bundle.
+pub fn compromised_roots(context: &Context, state: &State) -> Vec<RootAlert> {
+    // A compromised root never becomes safe again, so an outdated report still counts.
+    let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.log_time()));
+    let bundle = state.roots(Ca::Mesh).bundle();
+    let alerts = bundle.iter().filter_map(|root| {
+        let id = root.made.id;
+        let problem = match state.primary() {
+            None => root_problem(state, root)?,
+            Some(primary) => {
+                let reported = report.iter().flat_map(|it| &it.compromised_roots).find(|it| *it.id == id.0[..]);
+                let problem = reported.map(|it| it.problem.clone()).or_else(|| root_problem(state, root))?;
+                format!("{problem} (run the commands in the primary datacenter {primary})")
+            }
+        };
+        Some(RootAlert { id, is_active: root.phase == RootPhase::Active, problem })
+    });
+    alerts.collect()
+}
+
+fn root_problem(state: &State, root: &Root) -> Option<String> {
+    let id = root.made.id;
+    let server = state.compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
+    let is_being_replaced = state.rotation().is_some_and(|it| it.cause == RotationCause::Compromise && it.former == id);
+    let tainted = state.tainted(&id);
+    let what = match (server, tainted) {
+        (Some(server), _) => {
+            let name = server.name.as_ref().map_or_else(|| server.node.to_string(), Name::to_string);
+            format!("compromised root {id} (server {}/{name} could sign under it)", server.datacenter)
+        }
+        _ if is_being_replaced || tainted.is_some_and(|it| it.is_compromised) => format!("compromised root {id}"),
+        (None, Some(_)) => format!("tainted root {id}"),
+        (None, None) => return None,
+    };
+    let revoke = format!("`carrack ca revoke --root {id} --force`");
+    Some(match (root.phase, state.rotation()) {
+        (RootPhase::Active, _) => format!(
+            "the {what} is still active, so new certificates are issued under it. {}; then remove the root with {revoke}",
+            replacement_step(state, server.map(|server| &**server))
+        ),
+        (RootPhase::Prepared, Some(rotation)) => format!(
+            "the {what} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with `carrack ca rollback {0}`, \
+             or let it finish; in both cases the leader then rotates to a safe root",
+            rotation.id
+        ),
+        _ => format!(
+            "the {what} is still in the trust bundle, so verifiers accept any certificate under it. Remove it with {revoke}; certificates \
+             under it are then rejected until they are renewed (`carrack ca status` lists them)"
+        ),
+    })
+}
+
+/// The operator's next step towards replacing the active root.
+fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String {
+    if state.primary().is_some() {
+        return "Run `carrack ca status` in this datacenter to see why it has not switched to the new root".into();
+    }
+    match server.map(|server| (server.node, respond(state, server))) {
+        Some((node, Response::Wait(compromise::Waits::RemovalElsewhere(datacenter)))) => {
+            return format!("Start the rotation by running `carrack members remove {node}` in datacenter {datacenter}");
+        }
+        Some((node, Response::Wait(compromise::Waits::Removal))) => {
+            return format!("The rotation starts when the server is removed: run `carrack members remove {node}`");
+        }
+        Some((_, Response::Wait(compromise::Waits::Clocks))) => {
+            return "The rotation waits because cluster time has jumped: check it with `carrack clock status`".into();
+        }
+        Some((_, Response::Wait(compromise::Waits::Room))) => {
+            let bundle = state.roots(Ca::Mesh).bundle();
+            if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
+                let id = oldest.made.id;
+                return format!("Make room for a new root with `carrack ca revoke --root {id} --force`");
+            }
+        }
+        _ => {}
+    }
+    match state.rotation() {
+        _ if state.is_halted() => "Run `carrack ca unhalt`, so that the root can be rotated".into(),
+        Some(rotation) if rotation.is_paused => format!("Continue rotation {} with `carrack ca resume`", rotation.id),
+        Some(rotation) => format!(
+            "Wait for rotation {} (`carrack ca status --watch`), or skip its waits with `carrack ca rotate --force-activate`",
+            rotation.id
+        ),
+        None => "Rotate it with `carrack ca rotate --without-cross-signing`, unless the leader starts a rotation first"
+            .into(),
+    }
+}
+
+/// Plans the rotation's next step, and notes whether it waits on purpose. Time spent in such a wait does not count towards a stall.
+pub(crate) fn observe_rotation(context: &Context, state: &State) -> (Next, Timestamp) {
+    let now = context.replica.log_time();
+    let absent: BTreeSet<NodeId> = context.silence.lasting(now).into_iter().map(|(node, _)| node).collect();
+    let next = rotate(state, now, &absent, context.polled_refresh_hint);
+    let mut held_at = lock(&context.reports().rotation_held_at);
+    if is_held(&next.waits) {
+        *held_at = now;
+    }
+    (next, *held_at)
+}
+
+fn is_held(waits: &[Waits]) -> bool {
+    waits.iter().any(|waits| matches!(waits, Waits::Paused | Waits::Partners { .. }))
+}
+
+/// The problem to report if the root rotation is stalled.
+pub fn stalled_rotation(context: &Context, state: &State) -> Option<String> {
+    let now = context.replica.log_time();
+    if let Some(primary) = primary(state) {
+        let problem = context.reports().current(primary, now)?.stalled_rotation?;
+        return Some(format!("in the primary datacenter {}, {problem}", primary.name));
+    }
+    let error = match context.replica.status().heard_leader {
+        Some(leader) if leader != context.identity.node => context.reports().rotation_error_of(leader),
+        _ => context.troubles.of(ROTATE),
+    };
+    let Some(rotation) = state.rotation() else {
+        return error.map(|error| format!("the root rotation is stalled before its start: {error}"));
+    };
+    let (next, held_at) = observe_rotation(context, state);
+    let published_at = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)).map(|root| root.phase_since);
+    let progress_at = rotation.began_at.max(published_at.unwrap_or_default()).max(held_at);
+    let is_compromise = rotation.cause == RotationCause::Compromise || state.compromised_servers().next().is_some();
+    let reason = stall_reason(rotation, &next.waits, error, is_compromise, (progress_at, now))?;
+    Some(format!("root rotation {} is stalled: {reason}", rotation.id))
+}
+
+fn stall_reason(
+    rotation: &Rotation,
+    waits: &[Waits],
+    error: Option<String>,
+    is_compromise: bool,
+    (progress_at, now): (Timestamp, Timestamp),
+) -> Option<String> {
+    let rollback = format!("cancel the rotation with `carrack ca rollback {}`", rotation.id);
+    if let Some(error) = error {
+        return Some(format!("its next step fails: {error}. The leader keeps retrying. Fix the cause, or {rollback}"));
+    }
+    if waits.contains(&Waits::Paused) {
+        return is_compromise
+            .then(|| "it is paused although a server is compromised. Continue it with `carrack ca resume`".into());
+    }
+    if !waits.contains(&Waits::Decision) && (is_held(waits) || now.since(progress_at) < STALLED_AFTER) {
+        return None;
+    }
+    let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let causes = waits.iter().filter_map(|waits| match waits {
+        Waits::Here(LacksHere::Agents { servers, .. }) => {
+            Some(format!("; agents of {} do not have the new root", list(servers)))
+        }
+        Waits::Here(LacksHere::Issuers { servers }) => {
+            Some(format!("; there is no issuer under the new root on {}", list(servers)))
+        }
+        Waits::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
+        Waits::Paused | Waits::Decision | Waits::Partners { .. } => None,
+    });
+    let can_force =
+        waits.iter().any(|it| matches!(it, Waits::Datacenter { .. } | Waits::Here(LacksHere::Agents { .. })));
+    let force = if can_force { " stop waiting with `carrack ca rotate --force-activate`," } else { "" };
+    Some(format!(
+        "it has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the leader),{force} or {rollback}",
+        causes.collect::<String>()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::{id::Revision, plan::rotate::Lacks, rotation::ACK_TIMEOUT};
+
+    use super::*;
+
+    fn reason(waits: &[Waits], error: Option<&str>, is_compromise: bool, idle_seconds: u64) -> Option<String> {
+        let rotation = Rotation {
+            id: Revision(7),
+            cause: RotationCause::Operator,
+            former: KeyId([1; 20]),
+            to_make: None,
+            root: None,
+            is_bridged: true,
+            is_paused: false,
+            is_forced: false,
+            ack_timeout: ACK_TIMEOUT,
+            began_at: Timestamp::EPOCH,
+            activated_at: None,
+            modified: Revision(7),
+        };
+        let times = (Timestamp::EPOCH, Timestamp::from_seconds(idle_seconds));
+        stall_reason(&rotation, waits, error.map(Into::into), is_compromise, times)
+    }
+
+    #[test]
+    fn a_rotation_is_stalled_by_a_failing_step_or_a_long_wait_but_not_by_a_deliberate_wait() {
+        let name = Name::parse("datacenter", "dc2").unwrap();
+        let behind = [Waits::Datacenter { name, heard_at: None, lacks: Lacks::Root, has_active: true }];
+        assert_eq!(reason(&behind, None, false, 299), None);
+        let stalled = reason(&behind, None, false, 300).unwrap();
+        assert!(stalled.contains("datacenter dc2 does not have the new root"), "{stalled}");
+        assert!(stalled.contains("--force-activate") && stalled.contains("ca rollback 7"), "{stalled}");
+        assert!(reason(&[Waits::Decision], None, false, 1).is_some());
+        assert!(reason(&[], Some("Vault is sealed"), false, 0).unwrap().contains("Vault is sealed"));
+        assert_eq!(reason(&[Waits::Partners { until: Timestamp::EPOCH }], None, false, 9000), None);
+        assert_eq!(reason(&[Waits::Decision, Waits::Paused], None, false, 9000), None);
+        assert!(reason(&[Waits::Paused], None, true, 0).unwrap().contains("carrack ca resume"));
+    }
+}

@@ -1,0 +1,175 @@
+//! Reports that servers and datacenters exchange for `carrack status`: settings, replication progress and alerts.
+//!
+//! Each server polls the other servers of its datacenter. A secondary's leader exchanges reports with the primary, so the primary never has to
+//! dial a secondary. Reports are kept in memory. Older releases send none, which is not an error.
+
+pub mod exchange;
+pub mod settings;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    State,
+    federation::{DATACENTERS_MAX, Datacenter, Table},
+    id::{Digest, NodeId},
+    member::{MEMBERS_MAX, Member},
+    root::ROOTS_MAX,
+    spiffe::Name,
+    time::Timestamp,
+};
+use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, ServerSettings};
+use tonic::transport::Channel;
+
+use self::settings::{Scope, SettingValues};
+use super::alerts;
+use crate::{
+    leader::rotate::ROTATE,
+    server::{cluster::transport::recorded_keys, context::Context},
+};
+
+/// A datacenter's report is current for this long, which covers a leader election and several lost exchanges.
+const CURRENT_FOR: Duration = Duration::from_secs(60);
+/// The longest problem text that is kept.
+const TEXT_CHARACTERS_MAX: usize = 2048;
+
+/// The reports that one server has received.
+#[derive(Default)]
+pub struct Reports {
+    own_settings: OnceLock<SettingValues>,
+    /// The servers of this datacenter that responded to the last poll.
+    peers: Mutex<BTreeMap<NodeId, (Channel, ReportResponse)>>,
+    /// The reports that other datacenters sent to this server.
+    datacenters: Mutex<BTreeMap<Name, DatacenterReport>>,
+    /// Why the primary refuses this datacenter, while it does.
+    removal: Mutex<Option<String>>,
+    /// When the rotation was last seen paused or waiting for partners.
+    pub(crate) rotation_held_at: Mutex<Timestamp>,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Reports {
+    /// Records this server's settings. Only the first call has an effect.
+    pub fn set_own_settings(&self, settings: SettingValues) {
+        self.own_settings.get_or_init(|| settings);
+    }
+
+    /// Stores the report that `datacenter` sent to this server.
+    pub fn receive(&self, state: &State, datacenter: &Name, report: DatacenterReport, now: Timestamp) {
+        let report = DatacenterReport { datacenter: datacenter.to_string(), received_at_ms: now.0, ..bounded(report) };
+        let mut datacenters = lock(&self.datacenters);
+        datacenters.insert(datacenter.clone(), report);
+        datacenters.retain(|name, _| state.datacenter(name).is_some());
+    }
+
+    /// The newest report of `datacenter` that any server of this datacenter has received, however old it is.
+    pub fn latest(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
+        let own = lock(&self.datacenters).get(&datacenter.name).cloned();
+        let peers = lock(&self.peers);
+        let relayed = peers.values().flat_map(|(_, response)| &response.datacenters);
+        let is_usable = |report: &&DatacenterReport| {
+            let received_at = Timestamp(report.received_at_ms);
+            // An earlier report is from a removed datacenter of the same name. A future one predates `carrack clock set-back`.
+            report.datacenter == datacenter.name.as_str()
+                && (datacenter.is_primary || received_at >= datacenter.joined_at)
+                && received_at.since(now) < CURRENT_FOR
+        };
+        relayed.chain(&own).filter(is_usable).max_by_key(|report| report.received_at_ms).cloned()
+    }
+
+    /// The newest report of `datacenter`, unless it is outdated.
+    pub fn current(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
+        self.latest(datacenter, now).filter(|report| now.since(Timestamp(report.received_at_ms)) < CURRENT_FOR)
+    }
+
+    /// The rotation error that another server of this datacenter reported.
+    pub(crate) fn rotation_error_of(&self, node: NodeId) -> Option<String> {
+        lock(&self.peers).get(&node)?.1.rotation_error.clone()
+    }
+
+    /// In a secondary: the problem to report while the primary refuses this datacenter as unknown.
+    pub fn removal(&self) -> Option<String> {
+        lock(&self.removal).clone()
+    }
+}
+
+/// Every server of this datacenter, with its settings of `scope`. A server that has not responded has none.
+fn local_servers(context: &Context, state: &State, scope: Scope) -> Vec<ServerSettings> {
+    let reports = context.reports();
+    let peers = lock(&reports.peers);
+    let servers = state.members().map(|member| {
+        let values = if member.node == context.identity.node {
+            reports.own_settings.get()
+        } else {
+            peers.get(&member.node).map(|(_, response)| &response.settings)
+        };
+        let values = values.map(|values| settings::select(values, scope)).unwrap_or_default();
+        ServerSettings { node_id: member.node.0, node_name: member.name.to_string(), values }
+    });
+    servers.collect()
+}
+
+/// Whether `key` identifies `member`, which may then read [`server_report`].
+pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
+    recorded_keys(member).contains(&key)
+}
+
+/// This server's report for the other servers of its datacenter.
+pub fn server_report(context: &Context) -> ReportResponse {
+    let reports = context.reports();
+    ReportResponse {
+        settings: reports.own_settings.get().cloned().unwrap_or_default(),
+        rotation_error: context.troubles.of(ROTATE),
+        datacenters: lock(&reports.datacenters).values().cloned().collect(),
+    }
+}
+
+/// This datacenter's report for another datacenter.
+pub fn datacenter_report(context: &Context, state: &State) -> DatacenterReport {
+    let revision = |table| {
+        let cursor = state.progress(table).cursor;
+        if cursor.reading.is_none() && cursor.after.is_none() { cursor.revision.0 } else { 0 }
+    };
+    let mut report = DatacenterReport {
+        servers: local_servers(context, state, Scope::Federation),
+        ca_revision: revision(Table::Ca),
+        revocations_revision: revision(Table::Revocations),
+        revoked_issuers_revision: revision(Table::RevokedIssuers),
+        is_halted: state.is_halted(),
+        ..DatacenterReport::default()
+    };
+    if state.primary().is_none() {
+        let roots = alerts::compromised_roots(context, state).into_iter();
+        report.compromised_roots =
+            roots.map(|root| CompromisedRoot { id: root.id.0.to_vec().into(), problem: root.problem }).collect();
+        report.stalled_rotation = alerts::stalled_rotation(context, state);
+    }
+    report
+}
+
+fn bounded(mut report: DatacenterReport) -> DatacenterReport {
+    let shorten = |text: &str| text.chars().take(TEXT_CHARACTERS_MAX).collect::<String>();
+    report.servers.truncate(MEMBERS_MAX);
+    report.servers.retain(|server| Name::parse("node name", &server.node_name).is_ok());
+    for server in &mut report.servers {
+        server.values = settings::select(&server.values, Scope::Federation);
+    }
+    report.compromised_roots.truncate(ROOTS_MAX);
+    for root in &mut report.compromised_roots {
+        root.problem = shorten(&root.problem);
+    }
+    report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
+    report
+}
+
+fn bounded_response(mut response: ReportResponse) -> ReportResponse {
+    response.settings = settings::select(&response.settings, Scope::Datacenter);
+    response.datacenters = response.datacenters.into_iter().take(DATACENTERS_MAX).map(bounded).collect();
+    response
+}

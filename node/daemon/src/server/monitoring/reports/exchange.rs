@@ -1,0 +1,182 @@
+//! The tasks that fetch reports: from the other servers of this datacenter, and from the primary.
+
+use std::{io, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State, WatchKey,
+    federation::{Datacenter, Table},
+    member::Member,
+    time::Timestamp,
+};
+use carrack_base::log;
+use carrack_proto::server::{
+    ReportRequest, ReportResponse, cluster_client::ClusterClient, reports_client::ReportsClient,
+};
+use carrack_raft::error_chain::chain_of;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::transport::Channel;
+
+use super::{bounded_response, datacenter_report, lock};
+use crate::server::{
+    context::Context,
+    federation::wan::WanChannels,
+    grpc_client::{connect, reason, within},
+};
+
+/// Interval between polls of the other servers, and between reports of an idle secondary.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout of one exchange.
+const RESPONSE_WITHIN: Duration = Duration::from_secs(5);
+/// Shortest interval between reports to the primary, which rate-limits them.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// A connected secondary's leader records its contact with the primary every 30 s.
+const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_secs(45);
+/// The tables whose replication `ca halt` and the revocation commands wait for.
+const CONFIRMED_TABLES: [Table; 3] = [Table::Ca, Table::Revocations, Table::RevokedIssuers];
+
+/// Exchanges reports until the server stops.
+pub async fn run(context: Arc<Context>, channels: Arc<WanChannels>) {
+    let polling = async {
+        loop {
+            poll_peers(&context).await;
+            sleep(INTERVAL).await;
+        }
+    };
+    let mut stopped = context.stopped.clone();
+    tokio::select! {
+        () = polling => {}
+        () = report_to_primary(&context, &channels) => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+    // Closes the connections.
+    lock(&context.reports().peers).clear();
+}
+
+/// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future may be cancelled.
+pub async fn poll_peers(context: &Context) {
+    let (applied, peers) = (context.replica.state(), &context.reports().peers);
+    lock(peers).retain(|node, _| applied.state.member(*node).is_some());
+    let others = applied.state.members().filter(|member| member.node != context.identity.node);
+    let polls = others.map(|member| async move {
+        let polled = timeout(RESPONSE_WITHIN, poll(context, member)).await;
+        match polled.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+            Ok(report) => drop(lock(peers).insert(member.node, report)),
+            // `status` reports an unreachable server by other means, and an older release has no report.
+            Err(error) => {
+                log::debug!(server = %member.name, error, "no report from a server");
+                lock(peers).remove(&member.node);
+            }
+        }
+    });
+    join_all(polls).await;
+}
+
+async fn poll(context: &Context, member: &Member) -> Result<(Channel, ReportResponse), String> {
+    let open = lock(&context.reports().peers).get(&member.node).map(|(channel, _)| channel.clone());
+    let channel = match open {
+        Some(channel) => channel,
+        None => connect_to(context, member).await.map_err(|error| chain_of(&error))?,
+    };
+    let request = ReportRequest { node_id: context.identity.node.0 };
+    let response = ClusterClient::new(channel.clone()).report(request).await.map_err(|status| reason(&status))?;
+    Ok((channel, bounded_response(response.into_inner())))
+}
+
+async fn connect_to(context: &Context, member: &Member) -> Result<Channel, tonic::transport::Error> {
+    let (dialer, address) = (context.search.dialer.clone(), member.addresses.grpc.clone());
+    let expected = (context.identity.cluster, member.node);
+    let dial = move || {
+        let (dialer, address) = (dialer.clone(), address.clone());
+        async move {
+            let (stream, server) = dialer.dial(&address).await?;
+            if (server.cluster, server.node) != expected {
+                return Err(io::Error::other(format!("{server} is at this address")));
+            }
+            Ok(stream)
+        }
+    };
+    connect(|endpoint| endpoint, dial).await
+}
+
+async fn report_to_primary(context: &Context, channels: &WanChannels) {
+    loop {
+        let applied = context.replica.state();
+        let state = &applied.state;
+        let Some(primary) = state.primary().and_then(|name| state.datacenter(name)) else {
+            sleep(INTERVAL).await;
+            continue;
+        };
+        let is_leader = context.replica.status().leadership.is_ready_leader();
+        let is_exchanged = is_leader && exchange(context, channels, state, primary).await;
+        let is_removed =
+            !is_exchanged && has_lost_contact(context, state, primary) && channels.is_unknown_to(primary).await;
+        *lock(&context.reports().removal) = is_removed.then(|| removal(context, primary));
+        sleep(INTERVAL_MIN).await;
+        wait_for_progress(context, state).await;
+    }
+}
+
+/// Whether this datacenter has joined the primary, and this server sees no sign that it is still connected.
+fn has_lost_contact(context: &Context, state: &State, primary: &Datacenter) -> bool {
+    let (now, heard_at) = (context.replica.log_time(), state.progress(Table::Datacenters).heard_at);
+    if heard_at == Timestamp::EPOCH {
+        return false;
+    }
+    if let Some(status) = &*context.secondary.borrow() {
+        return !status.streams.values().any(|stream| stream.is_open);
+    }
+    match context.reports().latest(primary, now) {
+        Some(report) => now.since(Timestamp(report.received_at_ms)) > 3 * INTERVAL,
+        None => now.since(heard_at) > RECORDED_CONTACT_AGE_MAX,
+    }
+}
+
+/// Returns whether the exchange succeeded.
+async fn exchange(context: &Context, channels: &WanChannels, state: &State, primary: &Datacenter) -> bool {
+    let response = async {
+        let reached = channels.reach(primary).await.map_err(|error| error.to_string())?;
+        let mut client = ReportsClient::new(reached.channel);
+        let report = datacenter_report(context, state);
+        let response = within(RESPONSE_WITHIN, report, |request| async move { client.exchange(request).await });
+        response.await.map_err(|status| reason(&status))
+    };
+    match response.await {
+        Ok(report) => {
+            context.reports().receive(state, &primary.name, report, context.replica.log_time());
+            true
+        }
+        // The replication streams report an unreachable primary, and an older release has no such service.
+        Err(error) => {
+            log::debug!(error, "no report was exchanged with the primary");
+            false
+        }
+    }
+}
+
+fn removal(context: &Context, primary: &Datacenter) -> String {
+    let (own, primary) = (&context.identity.datacenter, &primary.name);
+    format!(
+        "this datacenter was removed from the federation: the primary `{primary}` no longer knows `{own}`, after `carrack federation remove` or \
+         a restore from an older backup. It receives no revocations, tokens or intentions, and issues certificates until its issuers expire. \
+         To retire it, stop its servers. To join again, empty their data directories and bootstrap with a new token from `carrack federation \
+         token --datacenter {own}` in {primary}"
+    )
+}
+
+/// Waits until one of [`CONFIRMED_TABLES`] has advanced since `reported`, or for [`INTERVAL`].
+async fn wait_for_progress(context: &Context, reported: &State) {
+    let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.progress(table).cursor);
+    let deadline = Instant::now() + INTERVAL;
+    while Instant::now() < deadline {
+        let applied = context.replica.state();
+        if cursors(&applied.state) != cursors(reported) {
+            return;
+        }
+        let seen = applied.state.modified(&WatchKey::Followed);
+        if let Err(error) = context.replica.wait_for(WatchKey::Followed, seen, deadline).await {
+            log::debug!(%error, "the next report waits for the full interval");
+            sleep_until(deadline).await;
+        }
+    }
+}

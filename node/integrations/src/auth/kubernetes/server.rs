@@ -1,0 +1,111 @@
+//! One API server: how many requests it is sent at once, and how often again when it cannot answer.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_base::jitter::up_to_half;
+use carrack_raft::ports::Entropy;
+use reqwest::StatusCode;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, sleep, timeout_at},
+};
+
+use super::{Trouble, settings::TIMEOUT_MAX};
+use crate::auth::{
+    endpoint::Remote,
+    http_client::{ApiClient, ApiServers, Asked},
+};
+
+/// How many logins ask one API server at once.
+pub(super) const ASKING_MAX: usize = 64;
+/// How many more wait for their turn: a deployment that starts.
+const WAITING_MAX: usize = 1024;
+/// How often a request is sent at most.
+const TRIES: u32 = 4;
+/// The pause before the second time; it doubles.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// One API server, with the connections to it.
+pub(super) struct ApiServer {
+    client: Box<dyn ApiClient>,
+    entropy: Arc<dyn Entropy>,
+    asking: Semaphore,
+    waiting: Semaphore,
+}
+
+/// A question in JSON.
+pub(super) fn post<T: Serialize>(question: &T) -> Result<Asked, Trouble> {
+    let body = serde_json::to_vec(question);
+    body.map(Asked::Post).map_err(|error| Trouble::Away(format!("the question cannot be written: {error}")))
+}
+
+/// What it answered.
+pub(super) struct Answer {
+    pub(super) status: StatusCode,
+    body: Vec<u8>,
+}
+
+impl Answer {
+    /// The body, if it is what was asked for.
+    pub(super) fn read<T: DeserializeOwned>(&self, what: &str) -> Result<T, Trouble> {
+        // The error is left out: it could repeat a token.
+        serde_json::from_slice(&self.body)
+            .map_err(|_| Trouble::Away(format!("it answers with something that is no {what}")))
+    }
+}
+
+impl ApiServer {
+    pub(super) fn new(servers: &dyn ApiServers, remote: &Remote, entropy: Arc<dyn Entropy>) -> Result<Self, String> {
+        Ok(Self {
+            client: servers.client(&remote.url, remote.ca.as_deref(), TIMEOUT_MAX)?,
+            entropy,
+            asking: Semaphore::new(ASKING_MAX),
+            waiting: Semaphore::new(WAITING_MAX),
+        })
+    }
+
+    /// A turn to ask it, until the deadline.
+    pub(super) async fn turn(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, Trouble> {
+        if let Ok(turn) = self.asking.try_acquire() {
+            return Ok(turn);
+        }
+        let _place = self.waiting.try_acquire().map_err(|_| Trouble::Busy)?;
+        let turn = timeout_at(deadline, self.asking.acquire()).await;
+        turn.ok().and_then(Result::ok).ok_or(Trouble::Busy)
+    }
+
+    /// Its answer, also a refusal. What passes by itself is asked again until the deadline.
+    pub(super) async fn ask(
+        &self,
+        (path, asked): (&str, Asked),
+        token: &str,
+        deadline: Instant,
+    ) -> Result<Answer, Trouble> {
+        let (mut pause, mut tried) = (PAUSE, 1);
+        loop {
+            let Ok(answer) = timeout_at(deadline, self.client.send(path, asked.clone(), token)).await else {
+                return Err(Trouble::Away("it does not answer in time".into()));
+            };
+            let answer = answer.and_then(|answer| {
+                let status = StatusCode::from_u16(answer.status).map_err(|error| error.to_string())?;
+                Ok(Answer { status, body: answer.body })
+            });
+            let why = match answer {
+                Ok(answer) if !is_passing(answer.status) => return Ok(answer),
+                Ok(answer) => format!("it answers with status {}", answer.status.as_u16()),
+                Err(why) => why,
+            };
+            let wait = pause + up_to_half(pause, &*self.entropy);
+            if tried >= TRIES || Instant::now() + wait >= deadline {
+                return Err(Trouble::Away(why));
+            }
+            sleep(wait).await;
+            (pause, tried) = (pause * 2, tried + 1);
+        }
+    }
+}
+
+fn is_passing(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+}

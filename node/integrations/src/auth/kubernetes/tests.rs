@@ -1,0 +1,94 @@
+//! What a pod gives, what files may hold, and what an operator is told to apply.
+
+use std::fs;
+
+use super::{
+    permissions::{NEEDED, what_to_apply},
+    *,
+};
+
+/// `{"alg":"RS256"}`, claims, and something like a signature.
+fn token_of(user: &str) -> String {
+    let parts = [r#"{"alg":"RS256"}"#.to_owned(), format!(r#"{{"sub":"{user}"}}"#), "signed".into()];
+    parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".")
+}
+
+#[tokio::test]
+async fn a_pod_has_all_that_it_needs_in_files_that_are_read_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let pod = Pod::at(Some(("10.96.0.1", "443")), directory.path());
+    assert_eq!(pod.url(), Ok("https://10.96.0.1:443".into()));
+    assert_eq!(Pod::at(Some(("fd00::1", "443")), directory.path()).url(), Ok("https://[fd00::1]:443".into()));
+    assert!(matches!(Pod::at(None, directory.path()).url(), Err(Trouble::Away(_))));
+    assert_eq!(pod.ca().await, Ok(None));
+    assert!(matches!(pod.token().await, Err(Trouble::Reviewer(_))));
+    fs::write(directory.path().join("ca.crt"), "of the cluster").unwrap();
+    assert_eq!(pod.ca().await, Ok(Some("of the cluster".into())));
+    for user in ["system:serviceaccount:carrack:server", "system:serviceaccount:carrack:renewed"] {
+        fs::write(directory.path().join("token"), token_of(user) + "\n").unwrap();
+        assert_eq!(subject(&pod.token().await.unwrap()).as_deref(), Some(user));
+    }
+}
+
+#[tokio::test]
+async fn what_is_no_token_leaves_no_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("server.key");
+    for other in
+        ["-----BEGIN PRIVATE KEY-----\nMHc\n-----END PRIVATE KEY-----\n", "", "a.b.c", &"a".repeat(TOKEN_BYTES_MAX + 1)]
+    {
+        fs::write(&path, other).unwrap();
+        let refused = pod::read_token(&path).await.unwrap_err().to_string();
+        assert!(refused.contains("holds no JWT") && !refused.contains("server.key"), "{refused}");
+    }
+}
+
+#[test]
+fn the_reason_for_a_refusal_is_shown_without_tokens() {
+    let (shown, reviewer) = (token_of("pod"), token_of("reviewer"));
+    let redact = |reason: &str| redact_reason(reason, [&shown, &reviewer]);
+    let audiences = r#"[invalid bearer token, token audiences ["https://oidc.eks.eu-west-1.amazonaws.com/id/B7F3A9C1D5E2"] is invalid for the target audiences ["carrack"]]"#;
+    assert_eq!(redact(audiences), audiences);
+    let signature = shown.rsplit('.').next().unwrap();
+    assert_eq!(redact(&format!("bad {shown}\n{reviewer}\u{202e}{signature}")), "bad <token> <token> <token>");
+    assert_eq!(redact(&"x".repeat(10_000)).len(), REASON_CHARACTERS_MAX + "...".len());
+}
+
+#[test]
+fn a_ca_is_read_as_files_and_as_kubeconfig_have_it() {
+    let pem = "-----BEGIN CERTIFICATE-----\nMHc=\n-----END CERTIFICATE-----";
+    assert_eq!(ca_text(pem), pem);
+    assert_eq!(ca_text(&base64::engine::general_purpose::STANDARD.encode(pem)), pem);
+    assert_eq!(ca_text("nothing"), "nothing");
+}
+
+#[test]
+fn what_is_missing_is_said_with_what_to_apply() {
+    let text = what_to_apply(&NEEDED, &token_of("system:serviceaccount:carrack:server"));
+    assert!(
+        text.starts_with("its account may not create tokenreviews, nor get serviceaccounts in every namespace"),
+        "{text}"
+    );
+    assert!(text.ends_with("- kind: ServiceAccount\n  namespace: carrack\n  name: server\n"), "{text}");
+    let text = what_to_apply(&NEEDED, &token_of("somebody\\nelse: true"));
+    assert!(text.ends_with("  namespace: NAMESPACE\n  name: ACCOUNT\n"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_gets_no_turn_is_told_to_come_again() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let ca = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
+    let remote = Remote { url: "https://localhost".into(), ca: Some(ca) };
+    let server =
+        ApiServer::new(&crate::auth::http_client::Https, &remote, Arc::new(carrack_base::system::MachineEntropy))
+            .unwrap();
+    let deadline = || Instant::now() + std::time::Duration::from_secs(10);
+    let mut turns = Vec::new();
+    for _ in 0..server::ASKING_MAX {
+        turns.push(server.turn(deadline()).await.unwrap());
+    }
+    assert!(matches!(server.turn(deadline()).await, Err(Trouble::Busy)));
+    let waits = server.turn(deadline());
+    turns.pop();
+    assert!(waits.await.is_ok());
+}

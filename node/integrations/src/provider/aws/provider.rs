@@ -1,0 +1,342 @@
+//! The provider itself: AWS makes or has the CA, and signs by its templates, which take subject and names from the request.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use carrack_authority::{
+    id::KeyId,
+    key::{Der, KeyKind},
+    root::{Bridge, NewRoot, Root},
+    time::{Timestamp, span},
+    x509::{
+        CertificateFacts, SignedCertificate,
+        chain::{check_bridge, check_issuer},
+        pem,
+        supplied::{SuppliedFor, check_supplied},
+    },
+};
+use carrack_aws_pca::{AwsError, Certificate, KeyAlgorithm, PathLength, PrivateCa, Settings};
+use carrack_raft::error_chain::chain_of;
+use futures::future::{BoxFuture, FutureExt};
+use tokio::sync::OnceCell;
+
+use super::AwsSettings;
+use crate::provider::{
+    BridgeToSign, CaProvider, IssuerToSign, Outlook, ProviderError, RootRequest, certificate_error,
+    external::OutsidePorts,
+};
+
+/// A certificate must not end after its CA, whose end AWS counts by its own clock.
+const BEFORE_THE_END: Duration = Duration::from_secs(60);
+
+/// The longest issuer lifetime in short-lived certificate mode: AWS allows seven days, and backdates a certificate by one hour.
+const SHORT_LIVED_TTL_MAX: Duration = Duration::from_hours(7 * 24 - 1);
+
+/// See the module.
+pub(super) struct AwsProvider {
+    id: String,
+    settings: AwsSettings,
+    client: OnceCell<PrivateCa>,
+    /// The CAs of roots.
+    arns: Mutex<BTreeMap<KeyId, String>>,
+}
+
+impl AwsProvider {
+    pub(super) fn new(id: &str, settings: AwsSettings, _: &OutsidePorts) -> Self {
+        Self { id: id.into(), settings, client: OnceCell::new(), arns: Mutex::default() }
+    }
+
+    fn refused(&self, reason: String) -> ProviderError {
+        ProviderError::Refused { provider: self.id.clone(), reason }
+    }
+
+    fn failed(&self, error: &AwsError) -> ProviderError {
+        self.refused(chain_of(error))
+    }
+
+    async fn client(&self) -> Result<&PrivateCa, ProviderError> {
+        let AwsSettings { existing_arn, region, endpoint, deletes_on_exit } = self.settings.clone();
+        let settings = Settings { existing_arn, region, endpoint, delete_on_exit: deletes_on_exit };
+        let client = self.client.get_or_try_init(|| PrivateCa::open(&settings)).await;
+        client.map_err(|error| self.failed(&error))
+    }
+
+    async fn certificate(&self, arn: &str) -> Result<Certificate, ProviderError> {
+        self.client().await?.certificate(arn).await.map_err(|error| self.failed(&error))
+    }
+
+    async fn is_short_lived(&self, arn: &str) -> Result<bool, ProviderError> {
+        self.client().await?.is_short_lived(arn).await.map_err(|error| self.failed(&error))
+    }
+
+    /// Checks that the CA can be the next root, and can sign issuers with the configured lifetime.
+    async fn adopt(&self, arn: &str, request: &RootRequest) -> Result<NewRoot, ProviderError> {
+        let (_, intermediate_ttl) = request.lives_below;
+        if intermediate_ttl > SHORT_LIVED_TTL_MAX && self.is_short_lived(arn).await? {
+            return Err(self.refused(format!(
+                "the CA {arn} is in short-lived certificate mode, which limits certificates to 7 days, but IntermediateCertTTL is {}; use \
+                 a general-purpose CA, or set IntermediateCertTTL to {} or less",
+                span(intermediate_ttl),
+                span(SHORT_LIVED_TTL_MAX)
+            )));
+        }
+        self.check(&self.certificate(arn).await?, request)
+    }
+
+    fn first(&self, text: &str) -> Result<SignedCertificate, ProviderError> {
+        let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
+        let der = found.ok_or_else(|| self.refused("AWS answers without a certificate".into()))?;
+        let facts = CertificateFacts::read(der.as_bytes()).map_err(certificate_error)?;
+        Ok(SignedCertificate { der, facts })
+    }
+
+    /// The CA that holds the next root: the one that is configured, unless the bundle has it, or one that is made.
+    async fn next(&self, request: &RootRequest, makes: bool) -> Result<Option<String>, ProviderError> {
+        if let Some(arn) = &self.settings.existing_arn {
+            let found = self.first(&self.certificate(arn).await?.pem)?;
+            let bundle = request.bundle_facts().map_err(certificate_error)?;
+            if !bundle.iter().any(|root| root.public_key == found.facts.public_key) {
+                return Ok(Some(arn.clone()));
+            }
+        }
+        if !makes {
+            return Ok(None);
+        }
+        let (key, ends) = (self.algorithm(request.key_kind)?, system_time(request.now.plus(request.ttl)));
+        let made = self.client().await?.make_root(&request.name, key, request.trust_domain.as_str(), ends).await;
+        made.map(Some).map_err(|error| self.failed(&error))
+    }
+
+    /// AWS Private CA has no dry run, and IAM policies may depend on the ARN and tags of a CA that does not exist yet.
+    fn unchecked_permissions(&self, creates: bool) -> String {
+        let mut actions = vec!["IssueCertificate", "GetCertificate"];
+        if creates {
+            actions.extend([
+                "CreateCertificateAuthority",
+                "TagCertificateAuthority",
+                "DescribeCertificateAuthority",
+                "GetCertificateAuthorityCsr",
+                "ImportCertificateAuthorityCertificate",
+                "GetCertificateAuthorityCertificate",
+            ]);
+        }
+        if creates && self.settings.deletes_on_exit {
+            actions.extend(["UpdateCertificateAuthority", "DeleteCertificateAuthority"]);
+        }
+        format!("these acm-pca permissions were not checked, because AWS has no dry run: {}", actions.join(", "))
+    }
+
+    fn algorithm(&self, kind: KeyKind) -> Result<KeyAlgorithm, ProviderError> {
+        match kind {
+            KeyKind::EcP256 => Ok(KeyAlgorithm::EcP256),
+            KeyKind::EcP384 => Ok(KeyAlgorithm::EcP384),
+            KeyKind::Rsa2048 => Ok(KeyAlgorithm::Rsa2048),
+            KeyKind::Rsa3072 => Ok(KeyAlgorithm::Rsa3072),
+            KeyKind::Rsa4096 => Ok(KeyAlgorithm::Rsa4096),
+            KeyKind::Ed25519 => {
+                Err(self.refused("AWS has no keys of the kind ed25519: set another PrivateKeyType".into()))
+            }
+        }
+    }
+
+    /// The CA of a root.
+    async fn arn(&self, root: &Root) -> Result<String, ProviderError> {
+        if let Some(known) = self.arns.lock().unwrap_or_else(PoisonError::into_inner).get(&root.made.id) {
+            return Ok(known.clone());
+        }
+        let facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
+        let mut found = None;
+        if let Some(arn) = &self.settings.existing_arn {
+            let is_it = self.first(&self.certificate(arn).await?.pem)?.facts.public_key == facts.public_key;
+            found = is_it.then(|| arn.clone());
+        }
+        if found.is_none() {
+            let name = carrack_authority::x509::common_name(&facts.subject).unwrap_or_default();
+            found = self.client().await?.of_common_name(&name).await.map_err(|error| self.failed(&error))?;
+        }
+        let arn = found.ok_or_else(|| self.refused(format!("AWS has no CA for root {} any more", root.made.id)))?;
+        self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.made.id, arn.clone());
+        Ok(arn)
+    }
+
+    fn check(&self, certificate: &Certificate, request: &RootRequest) -> Result<NewRoot, ProviderError> {
+        let (own, bundle) = (self.first(&certificate.pem)?, request.bundle_facts().map_err(certificate_error)?);
+        let (leaf_ttl, intermediate_ttl) = request.lives_below;
+        let wanted = SuppliedFor {
+            key: &own.facts.public_key,
+            trust_domain: &request.trust_domain,
+            leaf_ttl,
+            intermediate_ttl,
+            now: request.now,
+            bundle: &bundle,
+            without_cross_signing: true,
+        };
+        // AWS signs no self-signed twin of a CA that another one has signed, and verifiers want a self-signed anchor.
+        if !own.facts.is_self_issued() {
+            return Err(self.refused(
+                "the CA in AWS is signed by another one: name a root CA in ExistingARN, or leave it out".into(),
+            ));
+        }
+        let checked = check_supplied(&certificate.pem, &wanted);
+        let checked = checked.and_then(|supplied| request.dns_names.check(&supplied).map(|()| supplied));
+        let root = checked.map_err(|error| self.refused(format!("the CA in AWS cannot be used: {error}")))?.root;
+        Ok(NewRoot {
+            id: root.facts.key_id.unwrap_or(root.facts.public_key.id),
+            provider: self.id.clone(),
+            certificate: root.der,
+            chain: Vec::new(),
+            key_kind: root.facts.public_key.kind,
+            not_before: root.facts.not_before,
+            not_after: root.facts.not_after,
+            sealed_key: None,
+        })
+    }
+
+    async fn sign(
+        &self,
+        root: &Root,
+        csr: &Der,
+        path_length: PathLength,
+        (not_before, not_after): (Option<Timestamp>, Timestamp),
+    ) -> Result<Der, ProviderError> {
+        let (arn, csr) = (self.arn(root).await?, pem::encode(pem::CERTIFICATE_REQUEST, csr));
+        let (not_before, not_after) = (not_before.map(system_time), system_time(not_after));
+        let signed = self.client().await?.sign(&arn, &csr, path_length, not_before, not_after, "carrack").await;
+        Ok(self.first(&signed.map_err(|error| self.failed(&error))?)?.der)
+    }
+}
+
+fn system_time(at: Timestamp) -> SystemTime {
+    UNIX_EPOCH + at.since(Timestamp::EPOCH)
+}
+
+impl CaProvider for AwsProvider {
+    fn name(&self) -> &str {
+        &self.id
+    }
+
+    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+        async move {
+            let arn = self.next(&request, true).await?.ok_or_else(|| self.refused("AWS has made no CA".into()))?;
+            let made = self.adopt(&arn, &request).await?;
+            self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(made.id, arn);
+            Ok(made)
+        }
+        .boxed()
+    }
+
+    fn sign_issuer<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: IssuerToSign,
+    ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
+        async move {
+            let ends = wanted.now.plus(wanted.ttl).min(root.made.not_after.minus(BEFORE_THE_END));
+            let der = self.sign(root, wanted.csr.der(), PathLength::Zero, (None, ends)).await?;
+            let root = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
+            let checked =
+                check_issuer(der.as_bytes(), wanted.csr.public_key(), &root, wanted.csr.trust_domain(), wanted.now);
+            let facts = checked
+                .map_err(|error| self.refused(format!("the issuer that AWS has signed cannot be used: {error}")))?;
+            Ok(SignedCertificate { der, facts })
+        }
+        .boxed()
+    }
+
+    fn can_cross_sign(&self) -> bool {
+        true
+    }
+
+    fn bridges_by_request(&self) -> bool {
+        true
+    }
+
+    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+        async move {
+            let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
+            let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
+            let request = wanted.request.ok_or_else(|| {
+                self.refused("AWS cross-signs only a root whose provider can request it: `carrack ca rollback`, then rotate with `--without-cross-signing`".into())
+            })?;
+            let begins = old_root.not_before.max(new_root.not_before);
+            let ends = old_root.not_after.minus(BEFORE_THE_END).min(new_root.not_after);
+            let certificate = self.sign(root, &request, PathLength::One, (Some(begins), ends)).await?;
+            let checked = check_bridge(certificate.as_bytes(), &old_root, &new_root);
+            let facts = checked.map_err(|error| self.refused(format!("the bridge that AWS has signed cannot be used: {error}")))?;
+            Ok(Bridge {
+                certificate,
+                signed_by: root.made.id,
+                not_before: facts.not_before,
+                not_after: facts.not_after,
+            })
+        }
+        .boxed()
+    }
+
+    fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
+        async move {
+            match self.next(request, false).await? {
+                Some(arn) => {
+                    self.adopt(&arn, request).await?;
+                    Ok(format!("the CA {arn} ({})", self.unchecked_permissions(false)))
+                }
+                None => {
+                    self.algorithm(request.key_kind)?;
+                    let access = self.client().await?.check_access(&request.name, request.trust_domain.as_str()).await;
+                    access.map_err(|error| self.failed(&error))?;
+                    Ok(format!(
+                        "a new root with a key of the kind {} in AWS Private CA (AWS bills each CA monthly; {})",
+                        request.key_kind,
+                        self.unchecked_permissions(true)
+                    ))
+                }
+            }
+        }
+        .boxed()
+    }
+
+    fn try_bridge<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+        async move {
+            let arn = self.arn(root).await?;
+            self.certificate(&arn).await?;
+            if self.is_short_lived(&arn).await? {
+                return Err(self.refused(format!(
+                    "the CA {arn} is in short-lived certificate mode, and a cross-signed certificate must be valid for more than 7 days"
+                )));
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn watch<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<Outlook, ProviderError>> {
+        async move {
+            match active {
+                Some(active) => drop(self.certificate(&self.arn(active).await?).await?),
+                None => drop(self.client().await?),
+            }
+            Ok(Outlook::default())
+        }
+        .boxed()
+    }
+
+    fn leave<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+        async move {
+            if !self.settings.deletes_on_exit {
+                return Ok(());
+            }
+            let arn = self.arn(root).await?;
+            if self.settings.existing_arn.as_ref() == Some(&arn) {
+                return Ok(());
+            }
+            self.client().await?.delete(&arn).await.map_err(|error| self.failed(&error))
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests;

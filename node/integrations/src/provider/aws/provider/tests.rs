@@ -1,0 +1,144 @@
+//! A root in AWS, by the double of the service that the client's own tests have.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    key::{KeyKind, Signer},
+    leaf::{LeafIssuer, LeafProfile},
+    spiffe::{Identity, SpiffeId},
+    time::Timestamp,
+    x509::{CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain},
+};
+use carrack_base::{
+    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
+    system::{MachineClock, MachineEntropy},
+};
+use carrack_raft::ports::{NamedThreads, WallClock};
+
+use super::*;
+use crate::provider::testing::{DAY, Fixture, name, published, serial, trust_domain};
+
+#[path = "../../../../../aws-pca/tests/it/alone.rs"]
+mod alone;
+#[path = "../../../../../aws-pca/tests/it/service/mod.rs"]
+#[expect(dead_code, reason = "the client's tests use more of it")]
+mod service;
+
+fn new_key() -> std::sync::Arc<dyn Signer> {
+    AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256).unwrap()).unwrap()
+}
+
+/// An issuer and a leaf under a root of this provider.
+async fn below(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 2] {
+    let key = new_key();
+    let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).unwrap();
+    let wanted = IssuerToSign {
+        csr: VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap(),
+        datacenter: name("dc1"),
+        server: name("a"),
+        now,
+        ttl: DAY * 365,
+        serial: serial(),
+    };
+    let issuer = provider.sign_issuer(root, wanted).await.unwrap();
+    let facts = CertificateFacts::read(root.made.certificate.as_bytes()).unwrap();
+    let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &facts, key, trust_domain(), name("dc1")).unwrap();
+    let web = Identity::Spiffe(SpiffeId::service(trust_domain(), name("dc1"), name("web")));
+    let csr = build_csr(&*new_key(), &RequestedName::Leaf(&web)).unwrap();
+    let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();
+    let leaf = leaf_issuer.sign(&LeafProfile { csr: &csr, serial: serial(), now, clocks: now, ttl: DAY * 3 });
+    [issuer.der, leaf.unwrap().der]
+}
+
+#[test]
+fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
+    let own = "provider::outside::aws::provider::tests::a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root";
+    alone::alone(own, &[], async || {
+        let (service, fixture, now) = (service::Service::start(), Fixture::new(), MachineClock.now());
+        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyMaker), std::sync::Arc::new(MachineEntropy));
+        let ports = OutsidePorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+        let settings = service.settings();
+        let settings = AwsSettings {
+            endpoint: settings.endpoint,
+            region: settings.region,
+            deletes_on_exit: true,
+            ..AwsSettings::default()
+        };
+        let aws = AwsProvider::new("aws-pca-1", settings.clone(), &ports);
+        let request = RootRequest { now, ..fixture.request(KeyKind::EcP256, DAY * 3650) };
+        let told = aws.try_next(&request).await.unwrap();
+        assert!(told.contains("AWS Private CA"), "{told}");
+        let old = published(aws.make_root(request.clone()).await.unwrap());
+        let again = AwsProvider::new("aws-pca-1", settings, &ports);
+        assert_eq!(again.make_root(request.clone()).await.unwrap(), old.made, "asked again, it finds what it has made");
+        let [issuer, leaf] = below(&again, &old, now).await;
+        let anchor = old.made.certificate.clone();
+        let verify = |leaf: &Der, above: &[&[u8]]| {
+            verify_chain(leaf.as_bytes(), above, &[anchor.as_bytes()], now, Usage::Server).map(drop)
+        };
+        assert_eq!(verify(&leaf, &[issuer.as_bytes()]), Ok(()));
+
+        let next = RootRequest { is_named_by_sha1: true, bundle: vec![anchor.clone()], ..request };
+        let next = published(fixture.provider.make_root(next).await.unwrap());
+        let request = fixture.provider.request_bridge(&next, &trust_domain()).await.unwrap();
+        let wanted = |request| BridgeToSign {
+            next_root: next.made.certificate.clone(),
+            request,
+            trust_domain: trust_domain(),
+            now: now.plus(Duration::from_secs(1)),
+            serial: serial(),
+        };
+        let refused = again.cross_sign(&old, wanted(None)).await.unwrap_err().to_string();
+        assert!(refused.contains("--without-cross-signing"), "{refused}");
+        let bridge = again.cross_sign(&old, wanted(request)).await.unwrap();
+        let [issuer, leaf] = below(&fixture.provider, &next, now).await;
+        assert_eq!(verify(&leaf, &[issuer.as_bytes(), bridge.certificate.as_bytes()]), Ok(()));
+
+        again.leave(&old).await.unwrap();
+        assert_eq!(service.calls("DeleteCertificateAuthority"), 1);
+    });
+}
+
+#[test]
+fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
+    let own =
+        "provider::outside::aws::provider::tests::the_plan_checks_access_and_the_usage_mode_without_creating_a_ca";
+    alone::alone(own, &[], async || {
+        let (service, now) = (service::Service::start(), MachineClock.now());
+        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyMaker), std::sync::Arc::new(MachineEntropy));
+        let ports = OutsidePorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+        let provider = |existing_arn| {
+            let Settings { endpoint, region, .. } = service.settings();
+            AwsProvider::new(
+                "aws-pca-1",
+                AwsSettings { endpoint, region, existing_arn, deletes_on_exit: false },
+                &ports,
+            )
+        };
+        let request = Fixture::new().request(KeyKind::EcP256, DAY * 3650);
+        let request = RootRequest { now, lives_below: (DAY, DAY * 365), ..request };
+
+        service.fail("ListCertificateAuthorities", service::Fault::Denied);
+        let denied = provider(None).try_next(&request).await.unwrap_err().to_string();
+        assert!(denied.contains("allow acm-pca:ListCertificateAuthorities"), "{denied}");
+        service.heal();
+        let plan = provider(None).try_next(&request).await.unwrap();
+        assert!(plan.contains("not checked") && plan.contains("CreateCertificateAuthority"), "{plan}");
+        assert_eq!(service.calls("CreateCertificateAuthority"), 0);
+
+        let root = published(provider(None).make_root(request.clone()).await.unwrap());
+        let arn = service.account().cas.keys().next().unwrap().clone();
+        let existing = provider(Some(arn.clone()));
+        existing.try_next(&request).await.unwrap();
+        existing.try_bridge(&root).await.unwrap();
+        service.account().cas.get_mut(&arn).unwrap().usage_mode = "SHORT_LIVED_CERTIFICATE";
+        for refused in [
+            existing.try_next(&request).await.unwrap_err(),
+            existing.make_root(request.clone()).await.unwrap_err(),
+            existing.try_bridge(&root).await.unwrap_err(),
+        ] {
+            assert!(refused.to_string().contains("short-lived certificate mode"), "{refused}");
+        }
+        existing.try_next(&RootRequest { lives_below: (DAY, DAY * 6), ..request }).await.unwrap();
+    });
+}

@@ -1,0 +1,386 @@
+//! Roots in an HSM, over PKCS#11: its keys sign, by the servers' own profiles. Every server that may lead reaches the same HSM.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    external_ca::RequestedRoot,
+    id::Revision,
+    key::{Der, PublicKey, Signer},
+    root::{Bridge, NewRoot, Root},
+    spiffe::TrustDomain,
+    x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file},
+};
+use carrack_base::{
+    input_file::{read_text, trim_trailing_blank_lines},
+    keys::serial::random_serial,
+};
+use carrack_pkcs11::{Hsm, HsmError, HsmKey, Place};
+use carrack_raft::{
+    error_chain::chain_of,
+    ports::{Entropy, Workers},
+};
+use futures::future::{BoxFuture, FutureExt};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, oneshot};
+use zeroize::Zeroizing;
+
+use super::{external::OutsidePorts, secret::Secret};
+use crate::provider::{
+    BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error, signing,
+};
+
+/// How many calls an HSM may have open: one that hangs takes a thread for each.
+const CALLS_MAX: usize = 4;
+/// The longest PIN: PKCS#11 tokens take fewer characters.
+const PIN_BYTES_MAX: usize = 1024;
+
+/// Where the keys lie, and what opens them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HsmSettings {
+    /// `Module`: the shared library that the HSM's maker gives, on each server.
+    pub module: String,
+    /// `TokenLabel`
+    pub token: String,
+    /// How a server opens the token.
+    pub pin: Pin,
+    /// `KeyLabel`: the key of the next root, if it is not one of the bundle; `None`: one is made.
+    pub key: Option<String>,
+}
+
+/// The PIN of the token's user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pin {
+    /// None was written.
+    #[default]
+    Unset,
+    /// `Pin`: sealed in the state with the other settings.
+    Text(Secret),
+    /// `PinFile`, on each server.
+    File(String),
+    /// `PinVariable`: a variable in each server's environment.
+    Variable(String),
+}
+
+impl HsmSettings {
+    /// See [`super::Settings::place`].
+    pub fn place(&self) -> String {
+        format!("{} {}", self.module, self.token)
+    }
+
+    pub(crate) fn with_secrets_of(self, stored: &Self) -> Self {
+        let is_same_but_for_pin = Self { pin: stored.pin.clone(), ..self.clone() } == *stored;
+        if is_same_but_for_pin && self.pin == Pin::Unset { stored.clone() } else { self }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if !self.module.starts_with('/') {
+            return Err("Module must be the whole path of the HSM's PKCS#11 library on each server, \
+                        such as /usr/lib/softhsm/libsofthsm2.so"
+                .into());
+        }
+        if self.token.is_empty() {
+            return Err("TokenLabel is missing: `pkcs11-tool --list-slots` shows the labels of the tokens".into());
+        }
+        match &self.pin {
+            Pin::Unset => Err("the PIN is missing: give PinFile, PinVariable or Pin".into()),
+            Pin::Variable(name) if !name.starts_with("CARRACK_") => {
+                Err("PinVariable must begin with CARRACK_: no other variable of a server is read".into())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// See the module.
+pub struct HsmProvider {
+    id: String,
+    settings: Arc<HsmSettings>,
+    entropy: Arc<dyn Entropy>,
+    workers: Arc<dyn Workers>,
+    calls: Arc<Semaphore>,
+}
+
+impl HsmProvider {
+    pub(crate) fn new(id: &str, settings: HsmSettings, ports: &OutsidePorts) -> Self {
+        let (entropy, workers) = (ports.entropy.clone(), ports.workers.clone());
+        Self {
+            id: id.into(),
+            settings: Arc::new(settings),
+            entropy,
+            workers,
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+        }
+    }
+
+    fn refused(&self, reason: String) -> ProviderError {
+        ProviderError::Refused { provider: self.id.clone(), reason }
+    }
+
+    async fn pin(&self) -> Result<Zeroizing<String>, ProviderError> {
+        let text = match &self.settings.pin {
+            Pin::Unset => Err(self.refused("it has no PIN".into())),
+            Pin::Text(pin) => Ok(Zeroizing::new(pin.expose().to_owned())),
+            Pin::File(path) => {
+                let text = read_text(path.as_ref(), PIN_BYTES_MAX).await;
+                text.map_err(|error| self.refused(format!("PinFile {path} cannot be read: {error}")))
+            }
+            Pin::Variable(name) => std::env::var(name).map(Zeroizing::new).map_err(|_| {
+                self.refused(format!("the variable {name} with its PIN is not in this server's environment: each server of the primary needs it, because each may lead"))
+            }),
+        }?;
+        // A variable that is filled from a Kubernetes Secret often ends with a newline too.
+        Ok(Zeroizing::new(trim_trailing_blank_lines(&text).to_owned()))
+    }
+
+    /// Does something with the HSM on a thread of its own: its calls block, and nothing interrupts them.
+    async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Hsm) -> Result<T, ProviderError> + Send + 'static,
+    ) -> Result<T, ProviderError> {
+        let call = self.calls.clone().try_acquire_owned();
+        let call = call.map_err(|_| self.refused("the HSM has not answered earlier calls yet".into()))?;
+        let place = Place {
+            module: self.settings.module.clone().into(),
+            token: self.settings.token.clone(),
+            pin: self.pin().await?,
+        };
+        let (answer, answered) = oneshot::channel();
+        let id = self.id.clone();
+        let work = async move {
+            let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: chain_of(&error) };
+            let done = Hsm::open(&place).map_err(refused).and_then(|hsm| work(&hsm));
+            drop(call);
+            // Whoever has asked may have given up.
+            drop(answer.send(done));
+        };
+        let started = self.workers.run("hsm", work.boxed());
+        started.map_err(|error| self.refused(format!("no thread can be started for it: {error}")))?;
+        answered.await.map_err(|_| self.refused("the HSM's library has ended its thread".into()))?
+    }
+
+    /// The key of the next root: the one that the settings name, unless the bundle has it, or one that is made.
+    async fn next_key(&self, request: &RootRequest) -> Result<Arc<dyn Signer>, ProviderError> {
+        let (named, made, kind) = (self.named_key(request)?, request.name.clone(), request.key_kind);
+        self.with(move |hsm| {
+            if let Some(key) = named.find(hsm)? {
+                return Ok(Arc::new(key) as Arc<dyn Signer>);
+            }
+            let refused = |error| named.refused(&error);
+            let found = hsm.find(&made).map_err(refused)?;
+            let key = found.map_or_else(|| hsm.make(&made, kind), Ok).map_err(refused)?;
+            Ok(Arc::new(key) as Arc<dyn Signer>)
+        })
+        .await
+    }
+
+    fn named_key(&self, request: &RootRequest) -> Result<NamedKey, ProviderError> {
+        let bundle = request.bundle_facts().map_err(certificate_error)?.into_iter().map(|root| root.public_key);
+        Ok(NamedKey { provider: self.id.clone(), label: self.settings.key.clone(), bundle: bundle.collect() })
+    }
+
+    /// Does something with the key of a root.
+    async fn with_key<T: Send + 'static>(
+        &self,
+        key: PublicKey,
+        work: impl FnOnce(Arc<dyn Signer>) -> Result<T, ProviderError> + Send + 'static,
+    ) -> Result<T, ProviderError> {
+        let id = self.id.clone();
+        self.with(move |hsm| {
+            let key = hsm.of(&key);
+            let key = key.map_err(|error| ProviderError::Refused { provider: id, reason: chain_of(&error) })?;
+            work(Arc::new(key))
+        })
+        .await
+    }
+
+    fn new_root(&self, root: SignedCertificate, chain: Vec<Der>) -> NewRoot {
+        let CertificateFacts { not_before, not_after, ref public_key, key_id, .. } = root.facts;
+        NewRoot {
+            id: key_id.unwrap_or(public_key.id),
+            provider: self.id.clone(),
+            certificate: root.der,
+            chain,
+            key_kind: public_key.kind,
+            not_before,
+            not_after,
+            sealed_key: None,
+        }
+    }
+}
+
+/// The key that the settings name for the next root.
+struct NamedKey {
+    provider: String,
+    label: Option<String>,
+    /// The keys of the bundle's roots.
+    bundle: Vec<PublicKey>,
+}
+
+impl NamedKey {
+    fn refused(&self, error: &HsmError) -> ProviderError {
+        ProviderError::Refused { provider: self.provider.clone(), reason: chain_of(error) }
+    }
+
+    /// The key; `None`: none is named, or the bundle has it. Nothing is made.
+    fn find(&self, hsm: &Hsm) -> Result<Option<HsmKey>, ProviderError> {
+        let Some(label) = &self.label else { return Ok(None) };
+        let found = hsm.find(label).map_err(|error| self.refused(&error))?;
+        let found = found.ok_or_else(|| ProviderError::Refused {
+            provider: self.provider.clone(),
+            reason: format!(
+                "it has no key with the KeyLabel `{label}`: correct it, or leave KeyLabel out, and one is made"
+            ),
+        })?;
+        Ok(Some(found).filter(|key| !self.bundle.contains(key.public_key())))
+    }
+}
+
+fn key_of(certificate: &Der) -> Result<PublicKey, ProviderError> {
+    CertificateFacts::read(certificate.as_bytes()).map(|facts| facts.public_key).map_err(certificate_error)
+}
+
+impl CaProvider for HsmProvider {
+    fn name(&self) -> &str {
+        &self.id
+    }
+
+    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+        async move {
+            let (key, serial) = (self.next_key(&request).await?, random_serial(&*self.entropy));
+            let root = self.with(move |_| signing::self_signed(&*key, serial, &request)).await?;
+            Ok(self.new_root(root, Vec::new()))
+        }
+        .boxed()
+    }
+
+    fn sign_issuer<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: IssuerToSign,
+    ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
+        async move {
+            let (key, root) = (key_of(&root.made.certificate)?, root.clone());
+            self.with_key(key, move |signer| signing::issuer(&signing::authority(&root, signer)?, &wanted)).await
+        }
+        .boxed()
+    }
+
+    fn can_cross_sign(&self) -> bool {
+        true
+    }
+
+    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+        async move {
+            let (key, root) = (key_of(&root.made.certificate)?, root.clone());
+            self.with_key(key, move |signer| signing::bridge(&signing::authority(&root, signer)?, &root, &wanted)).await
+        }
+        .boxed()
+    }
+
+    fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
+        async move {
+            let (named, label) = (self.named_key(request)?, self.settings.key.as_deref());
+            let found = self.with(move |hsm| Ok(named.find(hsm)?.map(|key| key.public_key().kind))).await?;
+            let why = label.map(|label| format!(", because a root of the bundle has the key `{label}`"));
+            let next = match (found, label) {
+                (Some(kind), Some(label)) => format!("a new root of the key `{label}` ({kind}) in the HSM"),
+                _ => format!("a new root with a key of the kind {} that is made in the HSM", request.key_kind),
+            };
+            let why = why.filter(|_| found.is_none()).unwrap_or_default();
+            let needed = match &self.settings.pin {
+                Pin::Variable(name) => {
+                    format!("; each server of the primary needs the variable {name}, because each may lead")
+                }
+                _ => String::new(),
+            };
+            Ok(format!("{next} {}{why}{needed}", self.settings.place()))
+        }
+        .boxed()
+    }
+
+    fn holds<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
+        async move {
+            let (key, id) = (key_of(&root.made.certificate)?, self.id.clone());
+            self.with(move |hsm| match hsm.of(&key) {
+                Ok(_) => Ok(true),
+                Err(HsmError::NoKey { .. }) => Ok(false),
+                Err(error) => Err(ProviderError::Refused { provider: id, reason: chain_of(&error) }),
+            })
+            .await
+        }
+        .boxed()
+    }
+
+    fn watch<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<super::Outlook, ProviderError>> {
+        async move {
+            match active {
+                Some(active) => self.with_key(key_of(&active.made.certificate)?, |_| Ok(())).await?,
+                None => self.with(|_| Ok(())).await?,
+            }
+            Ok(super::Outlook::default())
+        }
+        .boxed()
+    }
+
+    fn request_root(&self, request: RootRequest) -> BoxFuture<'_, Result<RequestedRoot, ProviderError>> {
+        async move {
+            let key = self.next_key(&request).await?;
+            let (public_key, trust_domain) = (key.public_key().clone(), request.trust_domain.clone());
+            let csr =
+                self.with(move |_| build_csr(&*key, &RequestedName::Root(&trust_domain)).map_err(certificate_error));
+            Ok(RequestedRoot {
+                key: public_key.id,
+                provider: self.id.clone(),
+                key_kind: public_key.kind,
+                csr: csr.await?,
+                sealed_key: None,
+                requested_at: request.now,
+                created: Revision::default(),
+                modified: Revision::default(),
+            })
+        }
+        .boxed()
+    }
+
+    fn certify_root<'a>(
+        &'a self,
+        requested: &'a RequestedRoot,
+        pem: &'a str,
+        request: RootRequest,
+        without_cross_signing: bool,
+    ) -> BoxFuture<'a, Result<NewRoot, ProviderError>> {
+        async move {
+            let certificates = chain_file::decode_text(pem).map_err(|error| SuppliedRootError::Certificates(error.into()))?;
+            let keys = certificates.iter().map(key_of);
+            let (keys, unreadable): (Vec<_>, Vec<_>) = keys.partition(Result::is_ok);
+            let Some(key) = keys.into_iter().flatten().find(|key| key.id == requested.key) else {
+                let missing = "no certificate is for the key of the request: include the certificate that was issued for that key";
+                return Err(unreadable.into_iter().find_map(Result::err).unwrap_or_else(|| self.refused(missing.into())));
+            };
+            let (serial, pem) = (random_serial(&*self.entropy), pem.to_owned());
+            let certified = self.with_key(key, move |signer| {
+                signing::certified(&signer, serial, &pem, &request, without_cross_signing)
+            });
+            let (root, chain) = certified.await?;
+            Ok(self.new_root(root, chain))
+        }
+        .boxed()
+    }
+
+    fn requests_bridges(&self) -> bool {
+        true
+    }
+
+    fn request_bridge<'a>(
+        &'a self,
+        root: &'a Root,
+        trust_domain: &'a TrustDomain,
+    ) -> BoxFuture<'a, Result<Option<Der>, ProviderError>> {
+        async move {
+            let (key, root, trust_domain) = (key_of(&root.made.certificate)?, root.clone(), trust_domain.clone());
+            let request = self.with_key(key, move |signer| signing::bridge_request(&root, &trust_domain, &*signer));
+            request.await.map(Some)
+        }
+        .boxed()
+    }
+}

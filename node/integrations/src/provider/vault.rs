@@ -1,0 +1,503 @@
+//! Roots in Vault or OpenBao: a PKI mount holds their keys, and signs issuers and bridges. Leaves are never signed there.
+
+mod connection;
+mod next_root;
+mod permissions;
+mod session;
+pub mod settings;
+mod tls;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    id::{KeyId, Serial},
+    key::Der,
+    root::{Bridge, NewRoot, Root},
+    time::Timestamp,
+    x509::{
+        CertificateFacts,
+        authority::SignedCertificate,
+        ca_common_name,
+        certificate::BridgeProfile,
+        chain::{check_bridge, check_issuer},
+        name_text, pem,
+        supplied::{SuppliedCertificates, SuppliedError, SuppliedFor, check_supplied},
+        template::{anchor_template, bridge_template},
+    },
+};
+use carrack_base::keys::serial::random_serial;
+use carrack_raft::{error_chain::chain_of, ports::Entropy};
+use futures::future::{BoxFuture, FutureExt};
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use self::{
+    connection::{Asked, Connection, Trouble},
+    next_root::{NextRoot, backdating},
+    permissions::Needs,
+    session::Session,
+    settings::VaultSettings,
+};
+use crate::provider::{
+    BridgeToSign, CaProvider, IssuerToSign, Outlook, ProviderError, RootRequest, certificate_error,
+    external::OutsidePorts, history::root_id, signing::name_constraints,
+};
+
+/// A signature must not end after its root, whose end is counted in whole seconds by another clock.
+const BEFORE_THE_END: Duration = Duration::from_secs(60);
+/// How the names begin that carrack gives to roots.
+const MADE_HERE: &str = "carrack-";
+/// What Vault says where no engine is mounted.
+const NO_MOUNT: &str = "no handler for route";
+/// How often it is looked whether the token has its rights still: Vault shows certificates to everybody.
+const TRY_AGAIN: Duration = Duration::from_secs(60);
+/// How many issuers of a mount are looked through for a root.
+const ISSUERS_MAX: usize = 200;
+
+/// The roots of one PKI mount.
+pub struct VaultProvider {
+    id: String,
+    settings: Arc<VaultSettings>,
+    connection: Arc<Connection>,
+    session: Session,
+    entropy: Arc<dyn Entropy>,
+    /// By which reference the mount knows a root.
+    references: Mutex<BTreeMap<KeyId, String>>,
+    /// When the token had every right last.
+    tried_at: Mutex<Option<Instant>>,
+}
+
+/// An issuer of the mount: there a root is one too.
+struct Found {
+    reference: String,
+    /// Its `issuer_name`, which may be empty.
+    name: String,
+    /// Its certificate and those above it, the nearest first.
+    chain: String,
+    facts: CertificateFacts,
+}
+
+impl Found {
+    /// Whether carrack generated it. Only the rotation that generated it may use it.
+    fn is_generated(&self) -> bool {
+        self.name.starts_with(MADE_HERE)
+    }
+}
+
+impl VaultProvider {
+    /// The provider of these settings.
+    pub(crate) fn new(id: &str, settings: VaultSettings, ports: &OutsidePorts) -> Self {
+        let settings = Arc::new(settings);
+        let connection = Arc::new(Connection::new(settings.clone()));
+        let session = Session::new(settings.clone(), connection.clone());
+        Self {
+            id: id.into(),
+            settings,
+            connection,
+            session,
+            entropy: ports.entropy.clone(),
+            references: Mutex::default(),
+            tried_at: Mutex::default(),
+        }
+    }
+
+    async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Trouble> {
+        let namespace = self.settings.root_namespace();
+        let mut is_first = true;
+        loop {
+            let token = self.session.token().await?;
+            let asked = Asked { method: method.clone(), path, namespace, token: Some(token.expose()), body };
+            match self.connection.ask(&asked).await {
+                // A token that has ended is refused as one without the permission is.
+                Err(Trouble::Unknown { .. } | Trouble::Forbidden { .. })
+                    if is_first && self.session.forget(&token).await =>
+                {
+                    is_first = false;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    fn mount(&self, path: &str) -> String {
+        format!("{}/{path}", self.settings.root_path)
+    }
+
+    /// A policy stands last, on lines of its own, to be copied.
+    fn failed(&self, trouble: &Trouble) -> ProviderError {
+        let place = self.settings.place();
+        let Trouble::Forbidden { needs_mount, .. } = trouble else {
+            return self.refused(format!("{trouble} at {place}"));
+        };
+        // Before it has a root there, one may have to be generated.
+        let makes_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount: *needs_mount };
+        self.refused(format!("{trouble} at {place}; this policy allows what is needed:\n{}\n", needs.policy()))
+    }
+
+    fn refused(&self, reason: String) -> ProviderError {
+        ProviderError::Refused { provider: self.id.clone(), reason }
+    }
+
+    /// An issuer by its id or name, or `default`; `None`: there is none.
+    async fn issuer(&self, reference: &str) -> Result<Option<Found>, ProviderError> {
+        self.fetch_issuer(reference).await?.map(|data| self.parse_issuer(reference, &data)).transpose()
+    }
+
+    async fn fetch_issuer(&self, reference: &str) -> Result<Option<Value>, ProviderError> {
+        match self.ask(Method::GET, &self.mount(&format!("issuer/{reference}/json")), None).await {
+            Ok(answer) => Ok(Some(answer["data"].clone())),
+            Err(Trouble::Refused { why, .. }) if is_absent(&why) => Ok(None),
+            Err(trouble) => Err(self.failed(&trouble)),
+        }
+    }
+
+    fn parse_issuer(&self, reference: &str, data: &Value) -> Result<Found, ProviderError> {
+        let chain = data["ca_chain"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let chain: Vec<&str> = chain.collect();
+        let own = data["certificate"].as_str().unwrap_or_default();
+        let chain = if chain.is_empty() { own.to_owned() } else { chain.join("\n") };
+        let reference = data["issuer_id"].as_str().unwrap_or(reference).to_owned();
+        let name = data["issuer_name"].as_str().unwrap_or_default().to_owned();
+        let facts = self.read(own)?;
+        Ok(Found { reference, name, chain, facts })
+    }
+
+    fn read(&self, text: &str) -> Result<CertificateFacts, ProviderError> {
+        let read = pem::decode_certificates(text).map_err(|error| error.to_string()).and_then(|found| {
+            let first = found.first().ok_or("there is none")?;
+            CertificateFacts::read(first.as_bytes()).map_err(|error| error.to_string())
+        });
+        read.map_err(|why| self.refused(format!("it answers with a certificate that cannot be used: {why}")))
+    }
+
+    /// The ids of the mount's issuers, and whether it has the key of each.
+    async fn issuers(&self) -> Result<Vec<(String, bool)>, Trouble> {
+        // Many load balancers reject the `LIST` method.
+        let listed = match self.ask(Method::GET, &self.mount("issuers?list=true"), None).await {
+            Err(Trouble::Refused { why, is_empty_list, .. }) if is_empty_list || is_absent(&why) => {
+                return Ok(Vec::new());
+            }
+            listed => listed?,
+        };
+        let (ids, about) = (listed["data"]["keys"].as_array(), &listed["data"]["key_info"]);
+        let ids = ids.into_iter().flatten().filter_map(Value::as_str);
+        Ok(ids.map(|id| (id.to_owned(), about[id]["key_id"] != "")).collect())
+    }
+
+    /// Whether the mount has the key of an issuer: a certificate can be imported alone.
+    async fn has_key(&self, found: &Found) -> Result<bool, ProviderError> {
+        match self.issuers().await {
+            Ok(issuers) => Ok(issuers.iter().all(|(id, has_key)| *id != found.reference || *has_key)),
+            // Which rights the token lacks is said together.
+            Err(Trouble::Forbidden { .. }) => Ok(true),
+            Err(trouble) => Err(self.failed(&trouble)),
+        }
+    }
+
+    async fn new_root(&self, found: &Found, request: &RootRequest) -> Result<NewRoot, ProviderError> {
+        let SuppliedCertificates { root, chain } = self.check_root(found, request)?;
+        let (root, chain) = match root.facts.is_self_issued() {
+            true => (root, chain),
+            false => {
+                let above = std::iter::once(root.der.clone()).chain(chain).collect();
+                (self.anchor(found, &root, request).await?, above)
+            }
+        };
+        let id = root_id(&root.facts);
+        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(id, found.reference.clone());
+        Ok(NewRoot {
+            id,
+            provider: self.id.clone(),
+            certificate: root.der,
+            chain,
+            key_kind: root.facts.public_key.kind,
+            not_before: root.facts.not_before,
+            not_after: root.facts.not_after,
+            sealed_key: None,
+        })
+    }
+
+    fn check_root(&self, found: &Found, request: &RootRequest) -> Result<SuppliedCertificates, ProviderError> {
+        let bundle = request.bundle_facts().map_err(certificate_error)?;
+        let (leaf_ttl, intermediate_ttl) = request.lives_below;
+        let wanted = SuppliedFor {
+            key: &found.facts.public_key,
+            trust_domain: &request.trust_domain,
+            leaf_ttl,
+            intermediate_ttl,
+            now: request.now,
+            bundle: &bundle,
+            without_cross_signing: true,
+        };
+        let checked = check_supplied(&found.chain, &wanted);
+        checked.and_then(|supplied| request.dns_names.check(&supplied).map(|()| supplied)).map_err(|error| {
+            let (subject, place) = (name_text(&found.facts.subject), self.settings.place());
+            let reason = match error {
+                SuppliedError::AlreadyHere { what: "subject", other } => format!(
+                    "root {other} in the trust bundle has the same subject, and verifiers cannot build a path between two roots with \
+                     one name; create an issuer with a different common name and make it the mount's default, or restore the previous \
+                     default and run `carrack ca rotate`"
+                ),
+                error => of_mount(&error),
+            };
+            self.refused(format!("its root `{subject}` at {place} cannot be used: {reason}"))
+        })
+    }
+
+    /// The self-signed twin of a root that another CA has signed: verifiers want one.
+    async fn anchor(
+        &self,
+        found: &Found,
+        own: &SignedCertificate,
+        request: &RootRequest,
+    ) -> Result<SignedCertificate, ProviderError> {
+        let constraints = name_constraints(&own.der);
+        let template = anchor_template(&own.facts, &request.trust_domain, self.serial(), constraints);
+        let der = self.sign_template(&found.reference, &template.map_err(certificate_error)?).await?;
+        let facts =
+            CertificateFacts::read_signed_by(der.as_bytes(), &own.facts.public_key).map_err(certificate_error)?;
+        if facts.subject != own.facts.subject || !facts.is_self_issued() || facts.key_id != own.facts.key_id {
+            return Err(self.refused("it has signed another certificate than it was asked for".into()));
+        }
+        Ok(SignedCertificate { der, facts })
+    }
+
+    async fn sign_template(&self, reference: &str, template: &Der) -> Result<Der, ProviderError> {
+        let body = json!({ "certificate": pem::encode(pem::CERTIFICATE, template) });
+        let path = self.mount(&format!("issuer/{reference}/sign-self-issued"));
+        let answer = self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
+        self.certificate_of(&answer)
+    }
+
+    fn certificate_of(&self, answer: &Value) -> Result<Der, ProviderError> {
+        let text = answer["data"]["certificate"].as_str().unwrap_or_default();
+        let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
+        found.ok_or_else(|| self.refused("it has signed, and answers without a certificate".into()))
+    }
+
+    /// By which reference the mount knows a root.
+    async fn reference(&self, root: &Root) -> Result<String, ProviderError> {
+        let found = self.find(root).await?;
+        found.ok_or_else(|| {
+            let (id, place) = (root.made.id, self.settings.place());
+            self.refused(format!("the key of root {id} is not at {place} any more: rotate with `carrack ca rotate --without-cross-signing`, or restore the mount"))
+        })
+    }
+
+    /// The same; `None`: the mount does not have the root with its key.
+    async fn find(&self, root: &Root) -> Result<Option<String>, ProviderError> {
+        if let Some(known) = self.references.lock().unwrap_or_else(PoisonError::into_inner).get(&root.made.id) {
+            return Ok(Some(known.clone()));
+        }
+        let key = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?.public_key;
+        let mut found = self.issuer("default").await?.filter(|found| found.facts.public_key == key);
+        if let Some(default) = &found
+            && !self.has_key(default).await?
+        {
+            found = None;
+        }
+        if found.is_none() {
+            let issuers = self.issuers().await.map_err(|trouble| self.failed(&trouble))?;
+            for (id, _) in issuers.iter().filter(|(_, has_key)| *has_key).take(ISSUERS_MAX) {
+                found = self.issuer(id).await?.filter(|found| found.facts.public_key == key);
+                if found.is_some() {
+                    break;
+                }
+            }
+        }
+        let Some(Found { reference, .. }) = found else { return Ok(None) };
+        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(root.made.id, reference.clone());
+        Ok(Some(reference))
+    }
+
+    fn serial(&self) -> Serial {
+        random_serial(&*self.entropy)
+    }
+
+    /// Tries each permission that the steps of a rotation need, without taking one.
+    async fn try_permissions(&self, makes_root: bool, makes_mount: bool) -> Result<(), ProviderError> {
+        let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount };
+        let body = json!({ "paths": needs.paths() });
+        let answer = match self.ask(Method::POST, "sys/capabilities-self", Some(&body)).await {
+            Err(Trouble::Forbidden { what, why, .. }) if !self.session.knows_itself().await => {
+                Err(Trouble::Unknown { what, why })
+            }
+            answer => answer,
+        };
+        let missing = needs.missing(&answer.map_err(|trouble| self.failed(&trouble))?);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(self.refused(format!(
+            "its token at {} may not {}: this policy allows what is needed, and nothing more:\n{}\n",
+            self.settings.place(),
+            missing.join(", "),
+            needs.policy()
+        )))
+    }
+
+    /// The same for a root that is there, unless it was tried a moment ago.
+    async fn try_permissions_again(&self) -> Result<(), ProviderError> {
+        let tried_at = || self.tried_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if tried_at().is_some_and(|at| at.elapsed() < TRY_AGAIN) {
+            return Ok(());
+        }
+        self.try_permissions(false, false).await?;
+        *tried_at() = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Whether there is an engine where the root is to be.
+    async fn is_mounted(&self) -> bool {
+        let answer = self.ask(Method::GET, &self.mount("issuer/default/json"), None).await;
+        !matches!(answer, Err(Trouble::Refused { why, .. }) if why.contains(NO_MOUNT))
+    }
+}
+
+/// Certificates are checked as those of the configuration's `RootCert` are; here they are the mount's.
+fn of_mount(error: &SuppliedError) -> String {
+    error.to_string().replace("RootCert", "its chain")
+}
+
+/// Vault answers with status 500 where there is no such issuer.
+fn is_absent(why: &str) -> bool {
+    ["unable to find PKI issuer", "no default issuer", NO_MOUNT].iter().any(|text| why.contains(text))
+}
+
+impl CaProvider for VaultProvider {
+    fn name(&self) -> &str {
+        &self.id
+    }
+
+    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+        async move {
+            let found = match self.select_next_root(&request).await? {
+                NextRoot::Existing(found) => *found,
+                NextRoot::Generate { name, after } => self.generate(&request, &name, after).await?,
+            };
+            self.new_root(&found, &request).await
+        }
+        .boxed()
+    }
+
+    fn sign_issuer<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: IssuerToSign,
+    ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
+        async move {
+            let reference = self.reference(root).await?;
+            let key = wanted.csr.public_key();
+            let trust_domain = wanted.csr.trust_domain();
+            let left = root.made.not_after.since(wanted.now).saturating_sub(BEFORE_THE_END);
+            let place = format!("{}/{}", wanted.datacenter, wanted.server);
+            let body = json!({
+                "csr": pem::encode(pem::CERTIFICATE_REQUEST, wanted.csr.der()),
+                "common_name": ca_common_name("carrack issuer", &place, &key.id),
+                "organization": trust_domain.as_str(),
+                "uri_sans": format!("spiffe://{trust_domain}"),
+                "exclude_cn_from_sans": true,
+                "max_path_length": 0,
+                "skid": key.id.to_string(),
+                "not_before_duration": backdating(root.made.not_before, wanted.now),
+                "ttl": format!("{}s", wanted.ttl.min(left).as_secs()),
+            });
+            let path = self.mount(&format!("issuer/{reference}/sign-intermediate"));
+            let answer = self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
+            let der = self.certificate_of(&answer)?;
+            let root_facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
+            // Its clock may be ahead of ours: the issuer's server waits until the certificate has begun.
+            let now =
+                CertificateFacts::read(der.as_bytes()).map_or(wanted.now, |facts| facts.not_before.max(wanted.now));
+            let facts = check_issuer(der.as_bytes(), key, &root_facts, trust_domain, now);
+            let facts = facts.map_err(|error| {
+                self.refused(format!("the issuer that it has signed cannot be used: {}", chain_of(&error)))
+            })?;
+            Ok(SignedCertificate { der, facts })
+        }
+        .boxed()
+    }
+
+    fn can_cross_sign(&self) -> bool {
+        true
+    }
+
+    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+        async move {
+            let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
+            let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
+            let BridgeToSign { trust_domain, now, serial, .. } = &wanted;
+            let profile = BridgeProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
+            let template = bridge_template(&old_root, &profile).map_err(certificate_error)?;
+            let certificate = self.sign_template(&self.reference(root).await?, &template).await?;
+            let facts = check_bridge(certificate.as_bytes(), &old_root, &new_root).map_err(|error| {
+                self.refused(format!("the bridge that it has signed cannot be used: {}", chain_of(&error)))
+            })?;
+            let (not_before, not_after): (Timestamp, Timestamp) = (facts.not_before, facts.not_after);
+            Ok(Bridge { certificate, signed_by: root.made.id, not_before, not_after })
+        }
+        .boxed()
+    }
+
+    fn holds<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
+        async move { Ok(self.find(root).await?.is_some()) }.boxed()
+    }
+
+    fn try_bridge<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+        async move {
+            self.reference(root).await?;
+            self.try_permissions(false, false).await
+        }
+        .boxed()
+    }
+
+    fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
+        async move {
+            let place = self.settings.place();
+            let found = match self.select_next_root(request).await? {
+                NextRoot::Existing(found) => Some(found),
+                NextRoot::Generate { .. } => None,
+            };
+            let makes_mount = found.is_none() && !self.is_mounted().await;
+            self.try_permissions(found.is_none(), makes_mount).await?;
+            let Some(found) = found else {
+                self.check_mount(request).await?;
+                return Ok(format!(
+                    "a new root that is generated at {place}, self-signed, with an {} key",
+                    request.key_kind
+                ));
+            };
+            let checked = self.check_root(&found, request)?;
+            Ok(format!("the root `{}` that is at {place}", name_text(&checked.root.facts.subject)))
+        }
+        .boxed()
+    }
+
+    fn watch<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<Outlook, ProviderError>> {
+        async move {
+            self.session.keep().await.map_err(|trouble| self.failed(&trouble))?;
+            let warning = self.session.expiry_warning().await;
+            let Some(active) = active else { return Ok(Outlook { newer_root: None, warning }) };
+            self.reference(active).await?;
+            self.try_permissions_again().await?;
+            let found = self.issuer("default").await?;
+            let key = CertificateFacts::read(active.made.certificate.as_bytes()).map_err(certificate_error)?.public_key;
+            let newer = found.filter(|found| {
+                !found.is_generated()
+                    && found.facts.not_before > active.made.not_before
+                    && found.facts.public_key != key
+            });
+            Ok(Outlook { newer_root: newer.map(|found| root_id(&found.facts)), warning })
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,295 @@
+//! Requests to a Vault or OpenBao server. The files that the settings name are read again for each connection, so that whoever renews them
+//! tells nobody.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use carrack_authority::x509::pem::PEM_BYTES_MAX;
+use carrack_base::{
+    http_proxy::{is_loopback_host, proxy_for},
+    input_file::read_text,
+};
+use reqwest::{
+    Method, Proxy, StatusCode, Url,
+    dns::{Addrs, Name, Resolve, Resolving},
+    header::{CONTENT_TYPE, LOCATION},
+    redirect::Policy,
+};
+use serde_json::Value;
+use tokio::{sync::Mutex, time::sleep};
+use zeroize::Zeroizing;
+
+use super::{
+    settings::VaultSettings,
+    tls::{self, Files},
+};
+use crate::auth::endpoint::{body_of, failed};
+
+/// How long one request may take: a server that is sealed or far away is not waited for.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
+/// The longest answer: the list of a mount's issuers.
+const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+/// How much of its own words is repeated.
+const SHOWN_CHARACTERS: usize = 300;
+/// How many files of `CAPath` are read.
+const CA_FILES_MAX: usize = 256;
+/// The pauses before the retries of a 412, which a replica returns until it has caught up with a recent write.
+const STALE_RETRY_PAUSES_MS: [u64; 5] = [100, 200, 400, 800, 1600];
+/// The number of servers with a cached client: the configured one, and the targets of its redirects.
+const CLIENTS_MAX: usize = 4;
+
+/// What cannot be had from a Vault, in words for an operator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Trouble {
+    /// It gives no answer that can be used.
+    #[error("{0}")]
+    Away(String),
+    /// It does not know who asks: no policy helps.
+    #[error(
+        "it refuses the credentials ({what}: {why}): they are wrong, were revoked, or have ended; give others with `carrack ca config`"
+    )]
+    Unknown {
+        /// What was asked for.
+        what: String,
+        /// What it said.
+        why: String,
+    },
+    /// It refuses the token that, for what it says, is one.
+    #[error("it does not allow {what}: {why}")]
+    Forbidden {
+        /// What was asked for.
+        what: String,
+        /// What it said.
+        why: String,
+        /// Whether the request fails unless the token may create the mount.
+        needs_mount: bool,
+    },
+    /// It refuses what was asked.
+    #[error("it refuses {what}: {why}")]
+    Refused {
+        /// What was asked for.
+        what: String,
+        /// What it said.
+        why: String,
+        /// Whether the response is a 404 without an error message, which is how Vault returns an empty list.
+        is_empty_list: bool,
+    },
+}
+
+/// What is asked.
+pub(super) struct Asked<'a> {
+    pub(super) method: Method,
+    /// Below `/v1/`, with an optional query.
+    pub(super) path: &'a str,
+    pub(super) namespace: &'a str,
+    pub(super) token: Option<&'a str>,
+    pub(super) body: Option<&'a Value>,
+}
+
+impl Asked<'_> {
+    /// Whether credentials are shown for a token.
+    fn is_login(&self) -> bool {
+        self.token.is_none() && self.path.starts_with("auth/")
+    }
+
+    /// Whether a 403 response means that the mount must be created. The certificates of an existing mount are public.
+    fn needs_mount(&self) -> bool {
+        self.path.starts_with("sys/mounts/") || (self.method == Method::GET && self.path.ends_with("/json"))
+    }
+}
+
+/// The connections to one server.
+pub(super) struct Connection {
+    settings: Arc<VaultSettings>,
+    /// The clients by host and port, with the TLS files that they were built from.
+    clients: Mutex<BTreeMap<String, (Files, reqwest::Client)>>,
+}
+
+impl Connection {
+    pub(super) fn new(settings: Arc<VaultSettings>) -> Self {
+        Self { settings, clients: Mutex::default() }
+    }
+
+    /// The answer's JSON; null where it has none.
+    pub(super) async fn ask(&self, asked: &Asked<'_>) -> Result<Value, Trouble> {
+        let mut answer = self.send_following_redirect(asked).await?;
+        for pause in STALE_RETRY_PAUSES_MS {
+            if answer.status() != StatusCode::PRECONDITION_FAILED {
+                break;
+            }
+            sleep(Duration::from_millis(pause)).await;
+            answer = self.send_following_redirect(asked).await?;
+        }
+        let status = answer.status().as_u16();
+        let body = body_of(answer, ANSWER_BYTES_MAX).await.map_err(Trouble::Away)?;
+        let read = serde_json::from_slice::<Value>(&body);
+        let what = || format!("{} {}", asked.method, asked.path);
+        let message = || {
+            let errors = read.as_ref().ok().and_then(|body| body["errors"].as_array());
+            let errors = errors.into_iter().flatten().filter_map(Value::as_str);
+            let errors = errors.map(str::trim).collect::<Vec<_>>().join("; ");
+            let shown: String = errors.chars().filter(|it| !it.is_control()).take(SHOWN_CHARACTERS).collect();
+            (!shown.is_empty()).then_some(shown)
+        };
+        let why = || message().unwrap_or_else(|| format!("status {status}"));
+        match status {
+            204 => Ok(Value::Null),
+            200..=299 => {
+                read.map_err(|_| Trouble::Away("it answers with something that is no JSON: is it a Vault?".into()))
+            }
+            403 if asked.is_login() || why().contains("invalid token") => {
+                Err(Trouble::Unknown { what: what(), why: why() })
+            }
+            403 => Err(Trouble::Forbidden { what: what(), why: why(), needs_mount: asked.needs_mount() }),
+            412 => Err(Trouble::Away(format!("its replica has not caught up with the active server ({})", why()))),
+            429 => Err(Trouble::Away("it limits the rate of requests: they are tried again".into())),
+            503 => Err(Trouble::Away(format!("it is sealed or not ready ({}): an operator of it unseals it", why()))),
+            _ => {
+                Err(Trouble::Refused { what: what(), why: why(), is_empty_list: status == 404 && message().is_none() })
+            }
+        }
+    }
+
+    /// A standby redirects clients to the active server, unless it forwards their requests.
+    async fn send_following_redirect(&self, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
+        let url = Url::parse(&self.settings.address).and_then(|address| address.join(&format!("/v1/{}", asked.path)));
+        let url = url.map_err(|error| Trouble::Away(format!("its Address cannot be used: {error}")))?;
+        let answer = self.send_to(url.clone(), asked).await?;
+        if !matches!(answer.status().as_u16(), 307 | 308) {
+            return Ok(answer);
+        }
+        let location = answer.headers().get(LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
+        let is_local_http = |url: &Url| url.scheme() == "http" && url.host_str().is_some_and(is_loopback_host);
+        let target = location.filter(|to| to.scheme() == "https" || (is_local_http(&url) && is_local_http(to)));
+        let target = target.ok_or_else(|| {
+            Trouble::Away(
+                "it redirects to an address without HTTPS, which would expose the token; check its api_addr".into(),
+            )
+        })?;
+        self.send_to(target, asked).await
+    }
+
+    async fn send_to(&self, mut url: Url, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
+        let files = self.files().await?;
+        // The proxy depends on the real destination, not on `TLSServerName`.
+        let proxy = proxy_for(&url);
+        let (key, host) = (url.origin().ascii_serialization(), url.host_str().unwrap_or_default().to_owned());
+        // reqwest takes the SNI and the name to verify from the URL, so the name goes there and a resolver leads to the real host. That
+        // fails for an IP address and through a proxy. With `CAFile`, carrack's own verifier checks the name in those cases.
+        let server_name = self.settings.tls_server_name.as_deref().filter(|name| {
+            let is_resolved_here = proxy.is_none() && name.parse::<IpAddr>().is_err();
+            url.scheme() == "https" && (is_resolved_here || files.authorities.is_none())
+        });
+        if let Some(name) = server_name {
+            url.set_host(Some(name)).map_err(|error| Trouble::Away(format!("TLSServerName is invalid: {error}")))?;
+        }
+        let mut clients = self.clients.lock().await;
+        let cached = clients.get(&key).filter(|(read, _)| *read == files).map(|(_, client)| client.clone());
+        let client = if let Some(client) = cached {
+            client
+        } else {
+            let client = self.connect(&files, proxy, server_name.map(|_| host.as_str())).map_err(Trouble::Away)?;
+            if clients.len() >= CLIENTS_MAX {
+                clients.clear();
+            }
+            clients.insert(key, (files, client.clone()));
+            client
+        };
+        drop(clients);
+        send(&client, url, asked).await
+    }
+
+    /// `real_host`: where to connect directly, if the URL contains `TLSServerName` instead.
+    fn connect(
+        &self,
+        files: &Files,
+        proxy: Option<String>,
+        real_host: Option<&str>,
+    ) -> Result<reqwest::Client, String> {
+        let mut builder = reqwest::Client::builder().no_proxy().redirect(Policy::none()).timeout(ANSWERS_WITHIN);
+        if let Some(proxy) = proxy {
+            // The value may contain a password, so the error does not repeat it.
+            builder = builder.proxy(Proxy::all(proxy).map_err(|_| "HTTPS_PROXY or ALL_PROXY is not a valid URL")?);
+        } else if let Some(host) = real_host {
+            builder = builder.dns_resolver(Arc::new(AddressOf(host.trim_matches(['[', ']']).to_owned())));
+        }
+        tls::configure(builder, files, self.settings.tls_server_name.as_deref())?.build().map_err(failed)
+    }
+
+    async fn files(&self) -> Result<Files, Trouble> {
+        let VaultSettings { ca_file, ca_path, cert_file, key_file, .. } = &*self.settings;
+        let mut authorities = String::new();
+        for path in ca_file.iter().map(Into::into).chain(ca_files(ca_path.as_deref()).await?) {
+            authorities.push_str(&read(&path).await?);
+            authorities.push('\n');
+        }
+        let identity = match (cert_file, key_file) {
+            (Some(certificates), Some(key)) => Some((read(certificates.as_ref()).await?, read(key.as_ref()).await?)),
+            _ => None,
+        };
+        Ok(Files { authorities: (!authorities.is_empty()).then_some(authorities), identity })
+    }
+}
+
+async fn send(client: &reqwest::Client, url: Url, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
+    let mut request = client.request(asked.method.clone(), url).header("X-Vault-Request", "true");
+    if let Some(token) = asked.token {
+        request = request.header("X-Vault-Token", token);
+    }
+    if !asked.namespace.is_empty() {
+        request = request.header("X-Vault-Namespace", asked.namespace);
+    }
+    if let Some(body) = asked.body {
+        request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
+    }
+    request.send().await.map_err(|error| {
+        Trouble::Away(tls::explain(&error).unwrap_or_else(|| format!("it does not answer: {}", failed(error))))
+    })
+}
+
+async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, Trouble> {
+    let Some(directory) = directory else { return Ok(Vec::new()) };
+    let failed =
+        |error: std::io::Error| Trouble::Away(format!("CAPath {directory} cannot be read on this server: {error}"));
+    let mut entries = tokio::fs::read_dir(directory).await.map_err(failed)?;
+    let mut paths = Vec::new();
+    while let Some(entry) = entries.next_entry().await.map_err(failed)? {
+        // Names with a dot first are a mounted volume's own.
+        let is_hidden = entry.file_name().to_string_lossy().starts_with('.');
+        if !is_hidden && tokio::fs::metadata(entry.path()).await.is_ok_and(|found| found.is_file()) {
+            paths.push(entry.path());
+        }
+        if paths.len() > CA_FILES_MAX {
+            return Err(Trouble::Away(format!("CAPath {directory} has more than {CA_FILES_MAX} files")));
+        }
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+/// The text of a file that the settings name.
+pub(super) async fn read(path: &Path) -> Result<Zeroizing<String>, Trouble> {
+    let text = read_text(path, PEM_BYTES_MAX).await;
+    text.map_err(|error| Trouble::Away(format!("{} cannot be read on this server: {error}", path.display())))
+}
+
+/// Leads every name to one host.
+struct AddressOf(String);
+
+impl Resolve for AddressOf {
+    fn resolve(&self, _: Name) -> Resolving {
+        let host = self.0.clone();
+        Box::pin(async move {
+            let found = tokio::net::lookup_host((host.as_str(), 0)).await?;
+            Ok(Box::new(found.collect::<Vec<SocketAddr>>().into_iter()) as Addrs)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,229 @@
+//! The token with which Vault is asked. One that can be renewed is; where an auth method gives them, the next one is taken before it ends.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::time::Timestamp;
+use carrack_base::system::MachineClock;
+use carrack_raft::ports::WallClock;
+use reqwest::Method;
+use serde_json::{Map, Value, json};
+use tokio::{sync::Mutex, time::Instant};
+
+use super::{
+    connection::{Asked, Connection, Trouble, read},
+    settings::{Login, VaultSettings},
+};
+use crate::provider::secret::Secret;
+
+/// A token that is renewed, and comes back with less than this, is near the end that its maker has set.
+const WORTH_RENEWING: Duration = Duration::from_secs(60);
+/// The longest life that is counted.
+const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+
+/// How long before its final expiry a token is reported, at most.
+const EXPIRY_NOTICE: Duration = Duration::from_secs(7 * 86_400);
+/// Vault rounds lease durations to whole seconds.
+const LEASE_ROUNDING: Duration = Duration::from_secs(2);
+
+/// The access of one server to a Vault.
+pub(super) struct Session {
+    settings: Arc<VaultSettings>,
+    connection: Arc<Connection>,
+    held: Mutex<Option<Held>>,
+}
+
+struct Held {
+    token: Arc<Secret>,
+    /// When half of its life is over; `None`: it does not end, or others renew it.
+    renew_at: Option<Instant>,
+    ends_at: Option<Instant>,
+    is_renewable: bool,
+    /// The TTL that a renewal grants while the max TTL does not cap it.
+    full_ttl: Duration,
+    limit: Option<Limit>,
+}
+
+/// The expiry that no renewal can postpone.
+#[derive(Clone, Copy)]
+struct Limit {
+    expires_at: Timestamp,
+    /// How long before that time the token is reported.
+    notice: Duration,
+}
+
+impl Limit {
+    /// A short-lived token is reported only in the second half of its lifetime.
+    fn new(expires_at: Timestamp, lifetime: Duration) -> Self {
+        Self { expires_at, notice: EXPIRY_NOTICE.min(lifetime / 2) }
+    }
+}
+
+fn seconds(value: &Value) -> Duration {
+    Duration::from_secs(value.as_u64().unwrap_or_default()).min(LIFE_MAX)
+}
+
+impl Held {
+    fn new(token: Arc<Secret>, life: &Value, is_renewable: bool) -> Self {
+        let life = seconds(life);
+        let now = Instant::now();
+        let (renew_at, ends_at) = match life.is_zero() {
+            true => (None, None),
+            false => (Some(now + life / 2), Some(now + life)),
+        };
+        Self { token, renew_at, ends_at, is_renewable, full_ttl: life, limit: None }
+    }
+
+    /// A configured token, from the `data` of `lookup-self`.
+    fn from_lookup(token: Arc<Secret>, data: &Value) -> Self {
+        let mut held = Self::new(token, &data["ttl"], data["renewable"] == true);
+        let (remaining, period, max_ttl) =
+            (held.full_ttl, seconds(&data["period"]), seconds(&data["explicit_max_ttl"]));
+        if remaining.is_zero() {
+            return held;
+        }
+        let granted = if period.is_zero() { seconds(&data["creation_ttl"]) } else { period };
+        held.full_ttl = if granted.is_zero() { remaining } else { granted };
+        // A restart or a new leader must not postpone the renewal that reveals the max TTL.
+        held.renew_at = Some(Instant::now() + remaining.saturating_sub(held.full_ttl / 2));
+        held.limit = if held.is_renewable {
+            let created = data["creation_time"].as_u64().filter(|_| !max_ttl.is_zero());
+            created.map(|created| Limit::new(Timestamp::from_seconds(created).plus(max_ttl), max_ttl))
+        } else {
+            Some(Limit::new(MachineClock.now().plus(remaining), held.full_ttl))
+        };
+        held
+    }
+
+    /// The token after a renewal. A shortened lease is the only sign of a max TTL that is set on the auth method or the server.
+    fn renewed(&self, auth: &Value) -> Self {
+        let renewed = Self::new(self.token.clone(), &auth["lease_duration"], auth["renewable"] == true);
+        let lease = renewed.full_ttl;
+        let expires_at = MachineClock.now().plus(lease);
+        let limit = match self.limit {
+            limit if lease + LEASE_ROUNDING >= self.full_ttl => limit,
+            // Keeping the first estimate keeps the text of the warning stable, so it is logged once.
+            Some(limit) if limit.expires_at <= expires_at.plus(LEASE_ROUNDING) => Some(limit),
+            _ => Some(Limit { expires_at, notice: EXPIRY_NOTICE }),
+        };
+        let limit = limit.filter(|limit| expires_at <= limit.expires_at.plus(WORTH_RENEWING));
+        Self { full_ttl: self.full_ttl, limit, ..renewed }
+    }
+}
+
+impl Session {
+    pub(super) fn new(settings: Arc<VaultSettings>, connection: Arc<Connection>) -> Self {
+        Self { settings, connection, held: Mutex::const_new(None) }
+    }
+
+    /// The token to ask with.
+    pub(super) async fn token(&self) -> Result<Arc<Secret>, Trouble> {
+        if let Login::TokenFile(path) = &self.settings.login {
+            let text = read(path.as_ref()).await?;
+            return Ok(Arc::new(text.trim().to_owned().into()));
+        }
+        let mut held = self.held.lock().await;
+        if let Some(held) = held.as_ref() {
+            return Ok(held.token.clone());
+        }
+        let new = self.log_in().await?;
+        let token = new.token.clone();
+        *held = Some(new);
+        Ok(token)
+    }
+
+    /// Forgets a token that is refused; `false`: there is no other way to get one than an operator's.
+    pub(super) async fn forget(&self, refused: &Arc<Secret>) -> bool {
+        let mut held = self.held.lock().await;
+        held.take_if(|held| Arc::ptr_eq(&held.token, refused));
+        matches!(self.settings.login, Login::Method { .. })
+    }
+
+    /// Whether the token may look at itself. OpenBao refuses a token that it does not know in the same words as one without a right.
+    pub(super) async fn knows_itself(&self) -> bool {
+        let Ok(token) = self.token().await else { return false };
+        self.ask("auth/token/lookup-self", Some(&token), None).await.is_ok()
+    }
+
+    /// Renews the token when half of its life is over.
+    pub(super) async fn keep(&self) -> Result<(), Trouble> {
+        let token = self.token().await?;
+        let mut held = self.held.lock().await;
+        let Some(due) = held.as_ref().filter(|held| held.renew_at.is_some_and(|at| at <= Instant::now())) else {
+            return Ok(());
+        };
+        let is_own = matches!(self.settings.login, Login::Method { .. });
+        if due.is_renewable {
+            match self.ask("auth/token/renew-self", Some(&token), Some(&json!({}))).await {
+                Ok(answer) => {
+                    let renewed = due.renewed(&answer["auth"]);
+                    let is_ending = renewed.ends_at.is_some_and(|at| at <= Instant::now() + WORTH_RENEWING);
+                    *held = Some(renewed);
+                    if !is_ending || !is_own {
+                        return Ok(());
+                    }
+                }
+                Err(Trouble::Unknown { .. } | Trouble::Forbidden { .. } | Trouble::Refused { .. }) if is_own => {}
+                Err(trouble) => return Err(trouble),
+            }
+        }
+        if is_own {
+            *held = Some(self.log_in().await?);
+        }
+        Ok(())
+    }
+
+    /// Reports a configured `Token` that will soon expire for good. An auth method or a Vault agent replaces its tokens by itself.
+    pub(super) async fn expiry_warning(&self) -> Option<String> {
+        let Login::Token(_) = self.settings.login else { return None };
+        let held = self.held.lock().await;
+        let (held, place) = (held.as_ref()?, self.settings.place());
+        let limit = held.limit.filter(|limit| limit.expires_at.since(MachineClock.now()) <= limit.notice)?;
+        let cause = if held.is_renewable { "reaches its max TTL" } else { "cannot be renewed" };
+        Some(format!(
+            "the Vault token for {place} {cause} and expires at {}; replace it with `carrack ca config Token=@FILE`, preferably with a \
+             periodic token, or use AuthMethod",
+            limit.expires_at.floor_to_second()
+        ))
+    }
+
+    async fn log_in(&self) -> Result<Held, Trouble> {
+        match &self.settings.login {
+            Login::Unset => Err(Trouble::Away("no Token and no AuthMethod is configured".into())),
+            Login::TokenFile(path) => {
+                let text = read(path.as_ref()).await?;
+                Ok(Held::new(Arc::new(text.trim().to_owned().into()), &Value::Null, false))
+            }
+            Login::Token(token) => {
+                let token = Arc::new(token.clone());
+                let found = self.ask("auth/token/lookup-self", Some(&token), None).await;
+                match found {
+                    Ok(found) => Ok(Held::from_lookup(token, &found["data"])),
+                    // A token may not be allowed to look at itself, and work all the same.
+                    Err(Trouble::Forbidden { .. }) => Ok(Held::new(token, &Value::Null, false)),
+                    Err(trouble) => Err(trouble),
+                }
+            }
+            Login::Method { .. } => {
+                let login = self.settings.login.method().map_err(Trouble::Away)?;
+                let login = login.ok_or_else(|| Trouble::Away("no AuthMethod is configured".into()))?;
+                let given = login.given.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
+                let mut body: Map<String, Value> = given.collect();
+                for (name, path) in login.in_files {
+                    body.insert(name.into(), read(path.as_ref()).await?.trim().into());
+                }
+                let answer = self.ask(&login.path, None, Some(&Value::Object(body))).await?;
+                let auth = &answer["auth"];
+                let token = auth["client_token"].as_str().filter(|token| !token.is_empty());
+                let token = token.ok_or_else(|| Trouble::Away("it accepts the login and gives no token".into()))?;
+                let token = Arc::new(token.to_owned().into());
+                Ok(Held::new(token, &auth["lease_duration"], auth["renewable"] == true))
+            }
+        }
+    }
+
+    async fn ask(&self, path: &str, token: Option<&Arc<Secret>>, body: Option<&Value>) -> Result<Value, Trouble> {
+        let method = if body.is_some() { Method::POST } else { Method::GET };
+        let (namespace, token) = (self.settings.namespace.as_str(), token.map(|token| token.expose()));
+        self.connection.ask(&Asked { method, path, namespace, token, body }).await
+    }
+}

@@ -1,0 +1,257 @@
+//! The settings of a root in Vault or OpenBao: Consul's, and `TokenFile` beside them.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use reqwest::Url;
+use serde::{Deserialize, Serialize};
+
+use crate::provider::secret::Secret;
+
+/// Where a pod has its own token.
+const POD_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+/// Parameters that name a file, and the one that the file holds.
+const IN_FILES: [(&str, &str); 4] =
+    [("token_path", "jwt"), ("path", "jwt"), ("role_id_file_path", "role_id"), ("secret_id_file_path", "secret_id")];
+/// The auth methods of Vault that take a login of a body alone.
+const METHODS: [&str; 4] = ["kubernetes", "approle", "jwt", "cert"];
+/// Those that have the user in the path.
+const METHODS_OF_USERS: [&str; 3] = ["userpass", "ldap", "okta"];
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VaultSettings {
+    /// `Address`
+    pub address: String,
+    /// `Namespace`: of the token, and of the roots unless they have another one.
+    pub namespace: String,
+    /// `RootPKINamespace`
+    pub root_namespace: Option<String>,
+    /// `RootPKIPath`
+    pub root_path: String,
+    /// How a server proves itself.
+    pub login: Login,
+    /// `CAFile`
+    pub ca_file: Option<String>,
+    /// `CAPath`
+    pub ca_path: Option<String>,
+    /// `CertFile`
+    pub cert_file: Option<String>,
+    /// `KeyFile`
+    pub key_file: Option<String>,
+    /// `TLSServerName`
+    pub tls_server_name: Option<String>,
+}
+
+/// How a server proves itself to Vault.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Login {
+    /// Nothing was written.
+    #[default]
+    Unset,
+    /// `Token`
+    Token(Secret),
+    /// `TokenFile`: each server reads it when it needs it; whoever writes it renews the token.
+    TokenFile(String),
+    /// `AuthMethod`
+    Method {
+        /// `Type`
+        kind: String,
+        /// `MountPath`
+        mount: String,
+        /// `Params`
+        parameters: BTreeMap<String, Secret>,
+    },
+}
+
+/// A login by an auth method.
+pub(super) struct MethodLogin<'a> {
+    /// Where it is sent to.
+    pub(super) path: String,
+    /// Its parameters.
+    pub(super) given: BTreeMap<&'a str, &'a str>,
+    /// Its parameters that are in files: the path of each.
+    pub(super) in_files: BTreeMap<&'a str, &'a str>,
+}
+
+impl VaultSettings {
+    /// The server and the mount.
+    pub fn place(&self) -> String {
+        let namespace = self.root_namespace();
+        let path =
+            if namespace.is_empty() { self.root_path.clone() } else { format!("{namespace}/{}", self.root_path) };
+        format!("{} {path}", self.address)
+    }
+
+    /// The namespace of the roots.
+    pub fn root_namespace(&self) -> &str {
+        self.root_namespace.as_deref().unwrap_or(&self.namespace)
+    }
+
+    /// See [`super::super::Settings::with_secrets_of`].
+    pub(crate) fn with_secrets_of(mut self, stored: &Self) -> Self {
+        let is_same_but_for_login = Self { login: stored.login.clone(), ..self.clone() } == *stored;
+        let is_left_out = match (&self.login, &stored.login) {
+            (Login::Unset, _) => true,
+            (Login::Method { kind, mount, parameters }, Login::Method { kind: of, mount: at, parameters: all }) => {
+                kind == of && mount == at && parameters.iter().all(|(name, value)| all.get(name) == Some(value))
+            }
+            _ => false,
+        };
+        if is_same_but_for_login && is_left_out {
+            self.login = stored.login.clone();
+        }
+        self
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let url = Url::parse(&self.address).map_err(|error| {
+            format!("Address is no URL ({error}): write the server's, such as https://vault.internal:8200")
+        })?;
+        let host = url.host_str().map(|host| host.trim_matches(['[', ']']));
+        let is_here = host.is_some_and(|host| {
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        });
+        if url.scheme() != "https" && !(url.scheme() == "http" && is_here) {
+            return Err("Address must begin with https://: over plain HTTP anybody on the way could take the token, \
+                        except to a Vault agent on the same machine"
+                .into());
+        }
+        if url.path() != "/" || url.query().is_some() || !url.username().is_empty() || url.password().is_some() {
+            return Err("Address must be a host and a port alone, such as https://vault.internal:8200".into());
+        }
+        check_path("RootPKIPath", &self.root_path)?;
+        if self.cert_file.is_some() != self.key_file.is_some() {
+            return Err("CertFile and KeyFile belong together: one of them is missing".into());
+        }
+        match &self.login {
+            Login::Unset => Err("neither Token nor TokenFile nor AuthMethod is given: one of them is needed, also where the Address, a path or the CA changes and one is \
+                 stored".into()),
+            Login::Token(_) | Login::TokenFile(_) => Ok(()),
+            Login::Method { kind, mount, .. } => {
+                check_path("MountPath of AuthMethod", mount)?;
+                if kind == "cert" && self.cert_file.is_none() {
+                    return Err("AuthMethod `cert` needs CertFile and KeyFile".into());
+                }
+                let known = METHODS.iter().chain(&METHODS_OF_USERS);
+                match known.clone().any(|known| known == kind) {
+                    true => self.login.method().map(drop),
+                    false => Err(format!(
+                        "AuthMethod has a Type that is not taken here; it is one of {}",
+                        known.copied().collect::<Vec<_>>().join(", ")
+                    )),
+                }
+            }
+        }
+    }
+}
+
+impl Login {
+    /// The login by an auth method, if it is one.
+    pub(super) fn method(&self) -> Result<Option<MethodLogin<'_>>, String> {
+        let Self::Method { kind, mount, parameters } = self else { return Ok(None) };
+        let mut login =
+            MethodLogin { path: format!("auth/{mount}/login"), given: BTreeMap::new(), in_files: BTreeMap::new() };
+        for (name, value) in parameters {
+            match IN_FILES.iter().find(|(file, _)| file == name) {
+                Some((_, held)) => login.in_files.insert(held, value.expose()),
+                None => login.given.insert(name, value.expose()),
+            };
+        }
+        if kind == "kubernetes" && !login.given.contains_key("jwt") {
+            login.in_files.entry("jwt").or_insert(POD_TOKEN);
+        }
+        let needed: &[&str] = match kind.as_str() {
+            "kubernetes" => &["role"],
+            "approle" => &["role_id"],
+            "jwt" => &["role", "jwt"],
+            kind if METHODS_OF_USERS.contains(&kind) => &["username", "password"],
+            _ => &[],
+        };
+        if let Some(missing) =
+            needed.iter().find(|name| !login.given.contains_key(**name) && !login.in_files.contains_key(**name))
+        {
+            return Err(format!("AuthMethod `{kind}` needs `{missing}` in its Params"));
+        }
+        if METHODS_OF_USERS.contains(&kind.as_str()) {
+            let user = login.given.remove("username").unwrap_or_default();
+            check_path("username of AuthMethod", user)?;
+            login.path = format!("auth/{mount}/login/{user}");
+        }
+        Ok(Some(login))
+    }
+}
+
+/// Paths go into URLs as they are.
+fn check_path(what: &str, path: &str) -> Result<(), String> {
+    let is_good = |part: &str| {
+        !matches!(part, "" | "." | "..") && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.@".contains(it))
+    };
+    if path.len() <= 256 && path.split('/').all(is_good) {
+        return Ok(());
+    }
+    Err(format!("{what} is no path in Vault: write it as `vault secrets list` shows it, such as connect-root"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(login: Login) -> VaultSettings {
+        let (address, root_path) = ("https://vault:8200".into(), "connect-root".into());
+        VaultSettings { address, root_path, login, ..VaultSettings::default() }
+    }
+
+    fn method(kind: &str, parameters: &[(&str, &str)]) -> Login {
+        let parameters = parameters.iter().map(|(name, value)| ((*name).into(), Secret::from((*value).to_owned())));
+        Login::Method { kind: kind.into(), mount: kind.into(), parameters: parameters.collect() }
+    }
+
+    #[test]
+    fn what_cannot_work_is_refused_before_anybody_is_asked() {
+        let token = || Login::Token("hvs.1".to_owned().into());
+        assert_eq!(settings(token()).check(), Ok(()));
+        let with = |change: fn(&mut VaultSettings)| {
+            let mut settings = settings(token());
+            change(&mut settings);
+            settings.check().unwrap_err()
+        };
+        for (why, part) in [
+            (with(|it| it.address = "http://vault:8200".into()), "https://"),
+            (with(|it| it.address = "https://vault:8200/ui".into()), "alone"),
+            (with(|it| it.address = "vault".into()), "no URL"),
+            (with(|it| it.root_path = "../sys".into()), "no path"),
+            (with(|it| it.root_path = String::new()), "no path"),
+            (with(|it| it.cert_file = Some("a".into())), "KeyFile"),
+            (with(|it| it.login = Login::Unset), "TokenFile"),
+            (with(|it| it.login = method("aws", &[])), "kubernetes"),
+            (with(|it| it.login = method("approle", &[])), "role_id"),
+            (with(|it| it.login = method("cert", &[])), "CertFile"),
+        ] {
+            assert!(why.contains(part), "{why}");
+        }
+        assert_eq!(VaultSettings { address: "http://127.0.0.1:8200".into(), ..settings(token()) }.check(), Ok(()));
+    }
+
+    #[test]
+    fn what_was_read_without_its_secrets_and_written_back_keeps_them() {
+        let stored = settings(method("approle", &[("role_id", "a"), ("secret_id", "b")]));
+        let read = settings(method("approle", &[("role_id", "a")]));
+        assert_eq!(read.clone().with_secrets_of(&stored), stored);
+        assert_eq!(settings(Login::Unset).with_secrets_of(&stored), stored);
+        // To another server no secret goes that was not written for it.
+        let elsewhere = VaultSettings { address: "https://other:8200".into(), ..read };
+        assert_eq!(elsewhere.clone().with_secrets_of(&stored), elsewhere);
+    }
+
+    #[test]
+    fn logins_have_their_parameters_from_the_settings_and_from_files() {
+        let login = method("kubernetes", &[("role", "carrack")]);
+        let login = login.method().unwrap().unwrap();
+        assert_eq!((login.path.as_str(), login.in_files.get("jwt")), ("auth/kubernetes/login", Some(&POD_TOKEN)));
+        let login = method("userpass", &[("username", "ca"), ("password", "p")]);
+        let login = login.method().unwrap().unwrap();
+        assert_eq!(login.path, "auth/userpass/login/ca");
+        assert_eq!(login.given, BTreeMap::from([("password", "p")]));
+    }
+}

@@ -1,0 +1,169 @@
+//! What a Vault with one root answers to whom, and what is said of it. It answers from a list, as Vault 1.21 does.
+
+use std::sync::Arc;
+
+use axum::{Router, body::Bytes, extract::Request, http::StatusCode, response::IntoResponse};
+use carrack_authority::key::KeyKind;
+use carrack_base::{keys::aws_lc::AwsLcKeyMaker, system::MachineEntropy};
+use carrack_raft::ports::NamedThreads;
+use serde_json::{Value, json};
+
+use super::{settings::Login, *};
+use crate::provider::{
+    Adoption,
+    testing::{DAY, Fixture, NOW},
+};
+
+const RIGHTS: [&str; 4] =
+    ["issuers", "issuer/default/json", "issuer/default/sign-intermediate", "issuer/default/sign-self-issued"];
+
+/// What differs from a good Vault.
+#[derive(Clone, Default)]
+struct Fake {
+    /// The root's certificate; empty: nothing is mounted.
+    certificate: String,
+    has_no_key: bool,
+    /// The rights of the token `weak`; `good` has all, and no other token is known.
+    rights: Vec<&'static str>,
+}
+
+impl Fake {
+    fn answer(&self, path: &str, token: &str, body: &Value) -> (u16, Value) {
+        let error = |status, text: &str| (status, json!({ "errors": [text] }));
+        if !path.starts_with("/v1/roots/issuer/") && !["good", "weak"].contains(&token) {
+            return error(403, "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n");
+        }
+        match path {
+            "/v1/auth/token/lookup-self" => (200, json!({ "data": { "ttl": 0 } })),
+            "/v1/sys/capabilities-self" => {
+                let has =
+                    |path: &str| token == "good" || self.rights.iter().any(|right| path == format!("roots/{right}"));
+                let granted = |path: &Value| {
+                    let path = path.as_str().unwrap();
+                    (path.to_owned(), json!(if has(path) { ["list", "read", "update"].as_slice() } else { &["deny"] }))
+                };
+                (200, Value::Object(body["paths"].as_array().unwrap().iter().map(granted).collect()))
+            }
+            _ if self.certificate.is_empty() => {
+                error(404, "no handler for route \"roots/issuer/default/json\". route entry not found.")
+            }
+            "/v1/roots/issuers?list=true" => {
+                let about = json!({ "one": { "key_id": if self.has_no_key { "" } else { "k" } } });
+                (200, json!({ "data": { "keys": ["one"], "key_info": about } }))
+            }
+            "/v1/roots/issuer/default/json" | "/v1/roots/issuer/one/json" => {
+                (200, json!({ "data": { "certificate": self.certificate, "issuer_id": "one", "issuer_name": "" } }))
+            }
+            _ => error(500, "unable to find PKI issuer for reference"),
+        }
+    }
+
+    /// Serves it for as long as the test's runtime lives; a provider with this token.
+    async fn provider(self, token: &str) -> VaultProvider {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!("http://{}", listener.local_addr().unwrap());
+        let answer = move |request: Request| {
+            let fake = self.clone();
+            async move {
+                assert!(["GET", "POST"].contains(&request.method().as_str()), "{}", request.method());
+                let path = request.uri().to_string();
+                let token = request.headers().get("x-vault-token").map(|token| token.to_str().unwrap().to_owned());
+                let body: Bytes = axum::body::to_bytes(request.into_body(), 1 << 20).await.unwrap();
+                let body = serde_json::from_slice(&body).unwrap_or_default();
+                let (status, answer) = fake.answer(&path, &token.unwrap_or_default(), &body);
+                (StatusCode::from_u16(status).unwrap(), answer.to_string()).into_response()
+            }
+        };
+        tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
+        let login = Login::Token(token.to_owned().into());
+        let settings = VaultSettings { address, root_path: "roots".into(), login, ..VaultSettings::default() };
+        let (maker, entropy) = (Arc::new(AwsLcKeyMaker), Arc::new(MachineEntropy));
+        VaultProvider::new("vault", settings, &OutsidePorts { maker, entropy, workers: Arc::new(NamedThreads) })
+    }
+}
+
+async fn root() -> (Fixture, Root, Fake) {
+    let fixture = Fixture::new();
+    let root = fixture.root(KeyKind::EcP256, DAY * 3650).await;
+    let certificate = pem::encode(pem::CERTIFICATE, &root.made.certificate);
+    (fixture, root, Fake { certificate, ..Fake::default() })
+}
+
+#[tokio::test]
+async fn a_token_that_is_unknown_or_may_only_read_is_no_way_to_the_root() {
+    let (_, root, fake) = root().await;
+    let good = fake.clone().provider("good").await;
+    assert_eq!(good.watch(Some(&root)).await.unwrap(), Outlook::default());
+    for provider in
+        [fake.clone().provider("wrong").await, Fake { has_no_key: true, ..fake.clone() }.provider("wrong").await]
+    {
+        let refused = provider.watch(Some(&root)).await.unwrap_err().to_string();
+        assert!(refused.contains("refuses the credentials") && !refused.contains("policy"), "{refused}");
+    }
+    let reads = Fake { rights: RIGHTS[..2].to_vec(), ..fake }.provider("weak").await;
+    for refused in [reads.watch(Some(&root)).await.map(drop), reads.try_bridge(&root).await] {
+        let refused = refused.unwrap_err().to_string();
+        assert!(refused.contains("may not update roots/issuer/+/sign-intermediate"), "{refused}");
+        let (_, policy) = refused.split_once("nothing more:\n").unwrap();
+        assert!(policy.lines().all(|line| line.starts_with("path \"") && line.ends_with("] }")), "{policy}");
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_without_its_key_is_no_root() {
+    let (fixture, root, fake) = root().await;
+    let request = fixture.request(KeyKind::EcP256, DAY * 3650);
+    let keyless = Fake { has_no_key: true, ..fake.clone() }.provider("good").await;
+    let refused = keyless.try_next(&request).await.unwrap_err().to_string();
+    assert!(refused.contains("is a certificate without its key"), "{refused}");
+    assert!(!keyless.holds(&root).await.unwrap());
+    let whole = fake.provider("good").await;
+    assert!(whole.holds(&root).await.unwrap());
+    assert!(whole.try_next(&request).await.unwrap().starts_with("the root `"));
+}
+
+#[tokio::test]
+async fn where_nothing_is_mounted_the_token_must_be_allowed_to_mount() {
+    let request = Fixture::new().request(KeyKind::EcP256, DAY * 3650);
+    let rights = [&RIGHTS[..], &["root/generate/internal"]].concat();
+    let refused = Fake { rights, ..Fake::default() }.provider("weak").await.try_next(&request).await;
+    let refused = refused.unwrap_err().to_string();
+    assert!(refused.contains("may not update sys/mounts/roots (which mounts the engine): "), "{refused}");
+    assert!(refused.contains("path \"sys/mounts/roots\" { capabilities = [\"update\"] }\n"), "{refused}");
+    assert!(
+        Fake::default()
+            .provider("good")
+            .await
+            .try_next(&request)
+            .await
+            .unwrap()
+            .starts_with("a new root that is generated")
+    );
+}
+
+#[tokio::test]
+async fn the_default_issuer_is_adopted_only_if_it_is_newer_than_the_active_root() {
+    let (fixture, root, fake) = root().await;
+    let provider = fake.provider("good").await;
+    for (active_since, is_adopted) in
+        [(root.made.not_before.minus(DAY), true), (root.made.not_before, false), (NOW, false)]
+    {
+        // The trust bundle does not contain the default issuer, as after pruning.
+        let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
+        let other = fixture.root(KeyKind::EcP256, DAY * 3650).await.made;
+        request.history.active = Some(NewRoot { provider: "vault".into(), not_before: active_since, ..other });
+        let next = provider.try_next(&request).await.unwrap();
+        assert_eq!(next.starts_with("the root `"), is_adopted, "{next}");
+        request.history.adoption = Adoption::Required;
+        assert_eq!(provider.try_next(&request).await.is_ok(), is_adopted);
+    }
+}
+
+#[tokio::test]
+async fn an_unusable_default_issuer_does_not_block_an_automatic_rotation() {
+    let (fixture, _, fake) = root().await;
+    let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
+    request.history.adoption = Adoption::Optional;
+    let keyless = Fake { has_no_key: true, ..fake }.provider("good").await;
+    assert!(keyless.try_next(&request).await.unwrap().starts_with("a new root that is generated"));
+}

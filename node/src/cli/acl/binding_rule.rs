@@ -1,0 +1,283 @@
+//! `carrack acl binding-rule`: the rules that decide which identities and permissions a login receives.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+pub(crate) use super::auth_method::MethodCommand;
+use super::{deleted, grants::change};
+use crate::cli::{
+    api::segment,
+    client::Client,
+    error::CliError,
+    files,
+    namespace::scope::{NamespaceSelection, is_listed, outside_namespace},
+    output::{Fact, Format, Output, or_dash},
+};
+
+/// Binding rules.
+#[derive(Clone, Debug, Subcommand)]
+pub enum RuleCommand {
+    /// Make a binding rule
+    Create {
+        /// Name of the auth method
+        #[arg(long, value_name = "NAME")]
+        method: String,
+        /// What it says
+        #[command(flatten)]
+        rule: RuleArgs,
+    },
+    /// Change a binding rule: given values replace the present ones, the rest stays
+    Update {
+        /// Its id
+        #[arg(value_name = "ID")]
+        id: String,
+        /// What it says
+        #[command(flatten)]
+        rule: RuleArgs,
+    },
+    /// Show what the token of a login could do, and why a rule does not apply
+    Test(TestArgs),
+    /// List the binding rules
+    List,
+    /// Delete a binding rule: tokens of earlier logins stay until they expire
+    Delete {
+        /// Its id
+        #[arg(value_name = "ID")]
+        id: String,
+    },
+}
+
+/// What a binding rule says.
+#[derive(Clone, Debug, Args)]
+pub struct RuleArgs {
+    /// What a login gets: service, node, role or policy
+    #[arg(long, value_name = "TYPE")]
+    bind_type: Option<String>,
+    /// Name to bind, such as '${value.account}'; with --namespace, a name without a namespace belongs to that one
+    #[arg(long, value_name = "NAME")]
+    bind_name: Option<String>,
+    /// Which logins, such as 'value.namespace == shop'; default: all
+    #[arg(long, value_name = "EXPRESSION")]
+    selector: Option<String>,
+    /// A note for people
+    #[arg(long)]
+    description: Option<String>,
+}
+
+/// Whose login is looked at.
+#[derive(Clone, Debug, Args)]
+pub struct TestArgs {
+    /// What a workload shows
+    #[command(flatten)]
+    shown: ShownArgs,
+    /// What a token would prove, in its place: such as serviceaccount.namespace=shop serviceaccount.name=web
+    #[arg(long, value_name = "NAME=TEXT", num_args = 1.., value_parser = attribute, conflicts_with = "bearer_token_file")]
+    attributes: Vec<(String, String)>,
+}
+
+fn attribute(text: &str) -> Result<(String, String), &'static str> {
+    let (name, text) = text.split_once('=').ok_or("write NAME=TEXT, such as serviceaccount.name=web")?;
+    Ok((name.into(), text.into()))
+}
+
+impl TestArgs {
+    fn body(&self) -> Result<Value, CliError> {
+        if self.attributes.is_empty() {
+            return self.shown.body();
+        }
+        let mut attributes = json!({});
+        for (name, text) in &self.attributes {
+            match name.starts_with("list.") {
+                // Given once for each of its elements.
+                true => match attributes[name].as_array_mut() {
+                    Some(texts) => texts.push(json!(text)),
+                    None => attributes[name] = json!([text]),
+                },
+                false => attributes[name] = json!(text),
+            }
+        }
+        Ok(json!({ "AuthMethod": self.shown.method, "Attributes": attributes }))
+    }
+}
+
+/// What a workload shows.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ShownArgs {
+    /// Name of the auth method
+    #[arg(long, value_name = "NAME")]
+    pub(crate) method: String,
+    /// File with what the platform has signed for the workload
+    #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN)]
+    pub(crate) bearer_token_file: PathBuf,
+}
+
+/// Where Kubernetes puts the token of a pod's service account.
+pub(crate) const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+
+impl ShownArgs {
+    pub(crate) fn body(&self) -> Result<Value, CliError> {
+        let token = files::text(&self.bearer_token_file)?;
+        Ok(json!({ "AuthMethod": self.method, "BearerToken": token.trim() }))
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Rule {
+    #[serde(rename = "ID")]
+    id: String,
+    auth_method: String,
+    selector: String,
+    bind_type: String,
+    bind_name: String,
+    description: String,
+    warning: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Tested {
+    proven: Value,
+    rules: Vec<TestedRule>,
+    note: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct TestedRule {
+    #[serde(rename = "ID")]
+    id: String,
+    gives: Option<String>,
+    why_not: Option<String>,
+}
+
+const RULES: &str = "/v1/acl/binding-rules";
+
+fn rule_route(id: &str) -> String {
+    format!("/v1/acl/binding-rule/{}", segment(id))
+}
+
+impl RuleArgs {
+    /// The fields to write. A rule belongs to no namespace, so the selected namespace becomes part of its bind name.
+    fn changes(&self, selection: &NamespaceSelection) -> Result<Vec<(&'static str, Value)>, CliError> {
+        let is_node = self.bind_type.as_deref() == Some("node");
+        if let Some(namespace) = selection.non_default().filter(|_| is_node) {
+            return Err(CliError::usage(
+                format!("cannot bind a node in the namespace `{namespace}`: nodes belong to the whole datacenter"),
+                "pass --namespace default",
+            ));
+        }
+        let bind_name = match &self.bind_name {
+            Some(name) if !is_node && !name.is_empty() && !name.contains('/') => {
+                // In `default` the name stays bare, because the auth method may map each login to its own namespace.
+                let namespace = selection.single()?.filter(|namespace| !namespace.is_default());
+                Some(namespace.map_or_else(|| name.clone(), |namespace| format!("{namespace}/{name}")))
+            }
+            name => name.clone(),
+        };
+        let fields = [
+            ("BindType", &self.bind_type),
+            ("BindName", &bind_name),
+            ("Selector", &self.selector),
+            ("Description", &self.description),
+        ];
+        Ok(fields.into_iter().filter_map(|(field, text)| Some((field, json!(text.as_ref()?)))).collect())
+    }
+}
+
+/// Whether a rule binds a name in the selected namespace. A rule that takes its namespace from a variable can bind in any.
+fn is_rule_listed(rule: &Value, client: &Client) -> bool {
+    let name = rule["BindName"].as_str().unwrap_or_default();
+    name.split_once('/').is_some_and(|(namespace, _)| namespace.contains("${")) || is_listed(name, client)
+}
+
+/// Fails if the rule does not exist or binds a name outside the selected namespace.
+async fn check_rule(route: &str, client: &Client) -> Result<(), CliError> {
+    if is_rule_listed(&client.read(route, &[]).await?, client) {
+        Ok(())
+    } else {
+        Err(outside_namespace("the name that this rule binds", client))
+    }
+}
+
+impl RuleCommand {
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        // The binding-rule routes refuse a namespace.
+        let (selection, client) = (client.selection(), &client.unscoped());
+        match self {
+            Self::Create { method, rule } => {
+                let mut body = json!({ "AuthMethod": method });
+                for (field, value) in rule.changes(&selection)? {
+                    body[field] = value;
+                }
+                print_rule(&client.write("/v1/acl/binding-rule", &body).await?, client, output)
+            }
+            Self::Update { id, rule } => {
+                let (route, changes) = (rule_route(id), rule.changes(&selection)?);
+                if client.listed_namespace().is_some() {
+                    check_rule(&route, client).await?;
+                }
+                print_rule(&change(client, &route, changes).await?, client, output)
+            }
+            Self::Test(asked) => test(asked, client, output).await,
+            Self::List => {
+                let mut answer = client.read(RULES, &[]).await?;
+                if let Some(rules) = answer.as_array_mut() {
+                    rules.retain(|rule| is_rule_listed(rule, client));
+                }
+                if output.format() == Format::Json {
+                    return output.json(&answer);
+                }
+                let rules: Vec<Rule> = client.typed(RULES, &answer)?;
+                let rows = rules.into_iter().map(|rule| {
+                    let gives = format!("{} {}", rule.bind_type, rule.bind_name);
+                    [rule.id, rule.auth_method, or_dash(Some(rule.selector)), gives, rule.description]
+                });
+                output.table(["ID", "Auth method", "Selector", "Gives", "Description"], rows)
+            }
+            Self::Delete { id } => {
+                let route = rule_route(id);
+                // The route deletes what is not there too.
+                check_rule(&route, client).await?;
+                client.delete(&route).await?;
+                deleted("binding rule", id, output)
+            }
+        }
+    }
+}
+
+fn print_rule(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    if output.format() == Format::Json {
+        return output.json(answer);
+    }
+    let rule: Rule = client.typed("/v1/acl/binding-rule", answer)?;
+    output.facts([
+        ("ID", Some(rule.id)),
+        ("Auth method", Some(rule.auth_method)),
+        ("Selector", Some(rule.selector).filter(|text| !text.is_empty())),
+        ("Gives", Some(format!("{} {}", rule.bind_type, rule.bind_name))),
+        ("Description", Some(rule.description).filter(|text| !text.is_empty())),
+        ("Warning", rule.warning),
+    ])
+}
+
+async fn test(asked: &TestArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let route = "/v1/carrack/acl/binding-test";
+    let answer = client.post(route, &asked.body()?).await?;
+    if output.format() == Format::Json {
+        return output.json(&answer);
+    }
+    let tested: Tested = client.typed(route, &answer)?;
+    let mut lines = Vec::new();
+    for (kind, fields) in tested.proven.as_object().into_iter().flatten() {
+        let fields = fields.as_object().into_iter().flatten();
+        lines.extend(fields.map(|(name, value)| format!("{kind}.{name} = {value}")));
+    }
+    output.facts([Fact::list("Proven", lines), Fact::new("Note", tested.note)])?;
+    output.line("")?;
+    let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.gives), or_dash(rule.why_not)]);
+    output.table(["Rule", "Gives", "Why not"], rows)
+}

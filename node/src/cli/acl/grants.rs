@@ -1,0 +1,115 @@
+//! What tokens and roles are given alike: policies, and services and nodes that they may be.
+
+use carrack_authority::spiffe::{Name, SpiffeError};
+use clap::Args;
+use serde_json::{Value, json};
+
+use crate::cli::{
+    api::{AclLink, AclNodeIdentity, AclServiceIdentity},
+    client::Client,
+    error::CliError,
+    namespace::scope::{ServiceArg, Spelling},
+};
+
+/// What a token or a role may do.
+#[derive(Clone, Debug, Args)]
+pub struct GrantArgs {
+    /// Name of a policy; may be given several times
+    #[arg(long = "policy", value_name = "NAME")]
+    pub policies: Vec<String>,
+    /// A service that it may be, as NAME or NAME:DC,DC; may be given several times
+    #[arg(long = "service-identity", value_name = "NAME", value_parser = service_identity)]
+    pub service_identities: Vec<ServiceIdentityArg>,
+    /// A node that it may be, as NAME:DC; may be given several times
+    #[arg(long = "node-identity", value_name = "NAME:DC", value_parser = node_identity)]
+    pub node_identities: Vec<NodeIdentityArg>,
+}
+
+/// A service and the datacenters in which a token may be it.
+#[derive(Clone, Debug)]
+pub struct ServiceIdentityArg {
+    service: ServiceArg,
+    datacenters: Vec<String>,
+}
+
+/// A node and its datacenter.
+#[derive(Clone, Debug)]
+pub struct NodeIdentityArg {
+    node: Name,
+    datacenter: Name,
+}
+
+fn service_identity(text: &str) -> Result<ServiceIdentityArg, SpiffeError> {
+    let (service, datacenters) = text.split_once(':').unwrap_or((text, ""));
+    let names = datacenters.split(',').filter(|name| !name.is_empty());
+    let datacenters = names.map(|name| Name::parse("datacenter", name).map(|name| name.to_string()));
+    Ok(ServiceIdentityArg { service: service.parse()?, datacenters: datacenters.collect::<Result<_, _>>()? })
+}
+
+fn node_identity(text: &str) -> Result<NodeIdentityArg, String> {
+    let (node, datacenter) = text.split_once(':').ok_or("write NAME:DC, the node and its datacenter")?;
+    let name = |what, text| Name::parse(what, text).map_err(|error| error.to_string());
+    Ok(NodeIdentityArg { node: name("node", node)?, datacenter: name("datacenter", datacenter)? })
+}
+
+impl GrantArgs {
+    /// The fields of what was given.
+    pub(crate) fn changes(&self) -> Vec<(&'static str, Value)> {
+        let services = self.service_identities.iter();
+        let services =
+            services.map(|of| json!({ "ServiceName": of.service.to_string(), "Datacenters": of.datacenters }));
+        let nodes = self.node_identities.iter();
+        let nodes = nodes.map(|of| json!({ "NodeName": of.node.as_str(), "Datacenter": of.datacenter.as_str() }));
+        let lists = [
+            ("Policies", by_name(&self.policies)),
+            ("ServiceIdentities", services.collect::<Value>()),
+            ("NodeIdentities", nodes.collect::<Value>()),
+        ];
+        lists.into_iter().filter(|(_, list)| list.as_array().is_some_and(|list| !list.is_empty())).collect()
+    }
+}
+
+/// Links to what has these names.
+pub(crate) fn by_name(names: &[String]) -> Value {
+    names.iter().map(|name| json!({ "Name": name })).collect()
+}
+
+/// Writes a record back with other values in some of its fields.
+pub(crate) async fn change(client: &Client, route: &str, changes: Vec<(&str, Value)>) -> Result<Value, CliError> {
+    if changes.is_empty() {
+        return Err(CliError::usage("there is nothing to change", "say what: `--help` lists it"));
+    }
+    let mut record = client.read(route, &[]).await?;
+    for (field, value) in changes {
+        record[field] = value;
+    }
+    client.write(route, &record).await
+}
+
+/// The names that links show, else their ids.
+pub(crate) fn link_names(links: Option<&[AclLink]>) -> Vec<String> {
+    let links = links.unwrap_or_default().iter();
+    links.map(|link| if link.name.is_empty() { link.id.clone() } else { link.name.clone() }).collect()
+}
+
+/// Formats the service identities of a token or role. The server sends their names without the owner's `namespace`.
+pub(crate) fn services(
+    identities: Option<&[AclServiceIdentity]>,
+    namespace: Option<&str>,
+    spelling: Spelling,
+) -> Vec<String> {
+    let text = |identity: &AclServiceIdentity| {
+        let service = spelling.format_in(namespace.unwrap_or_default(), &identity.service_name);
+        match identity.datacenters.as_deref() {
+            None | Some([]) => service,
+            Some(datacenters) => format!("{service} in {}", datacenters.join(", ")),
+        }
+    };
+    identities.unwrap_or_default().iter().map(text).collect()
+}
+
+/// The nodes, as people read them.
+pub(crate) fn nodes(identities: Option<&[AclNodeIdentity]>) -> Vec<String> {
+    let identities = identities.unwrap_or_default().iter();
+    identities.map(|identity| format!("{} in {}", identity.node_name, identity.datacenter)).collect()
+}

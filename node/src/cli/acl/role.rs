@@ -1,0 +1,140 @@
+//! `carrack acl role`: policies and identities that many tokens share.
+
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::{
+    deleted,
+    grants::{GrantArgs, change, link_names, nodes, services},
+    print_list,
+};
+use crate::cli::{
+    api::{AclRole, segment},
+    client::Client,
+    error::CliError,
+    namespace::scope::Spelling,
+    output::{Fact, Format, Output, or_dash},
+};
+
+/// Roles.
+#[derive(Clone, Debug, Subcommand)]
+pub enum RoleCommand {
+    /// Make a role
+    Create {
+        /// Its name
+        #[arg(long)]
+        name: String,
+        /// A note for people
+        #[arg(long, default_value = "")]
+        description: String,
+        /// What its tokens may do.
+        #[command(flatten)]
+        grants: GrantArgs,
+    },
+    /// Show a role
+    Read {
+        /// Name or id
+        #[arg(value_name = "ROLE")]
+        role: String,
+    },
+    /// Change a role, and what all of its tokens may do: given values replace the present ones, the rest stays
+    Update {
+        /// Name or id
+        #[arg(value_name = "ROLE")]
+        role: String,
+        /// Another name
+        #[arg(long)]
+        name: Option<String>,
+        /// A note for people
+        #[arg(long)]
+        description: Option<String>,
+        /// What its tokens may do.
+        #[command(flatten)]
+        grants: GrantArgs,
+    },
+    /// List the roles
+    List,
+    /// Delete a role: its tokens lose the rights that it gave
+    Delete {
+        /// Name or id
+        #[arg(value_name = "ROLE")]
+        role: String,
+    },
+}
+
+impl RoleCommand {
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        match self {
+            Self::Create { name, description, grants } => {
+                let mut body = json!({ "Name": name, "Description": description });
+                for (field, value) in grants.changes() {
+                    body[field] = value;
+                }
+                print(&client.write("/v1/acl/role", &body).await?, client, output).await
+            }
+            Self::Read { role } => print(&client.read(&by_name_or_id(role), &[]).await?, client, output).await,
+            Self::Update { role, name, description, grants } => {
+                let route = by_id(role, client).await?;
+                let texts = [("Name", name), ("Description", description)];
+                let texts = texts.into_iter().filter_map(|(field, text)| Some((field, json!(text.as_ref()?))));
+                print(
+                    &change(client, &route, grants.changes().into_iter().chain(texts).collect()).await?,
+                    client,
+                    output,
+                )
+                .await
+            }
+            Self::List => list(client, output).await,
+            Self::Delete { role } => {
+                client.delete(&by_id(role, client).await?).await?;
+                deleted("role", role, output)
+            }
+        }
+    }
+}
+
+fn by_name_or_id(role: &str) -> String {
+    match uuid::Uuid::try_parse(role) {
+        Ok(id) => format!("/v1/acl/role/{id}"),
+        Err(_) => format!("/v1/acl/role/name/{}", segment(role)),
+    }
+}
+
+/// Consul writes and deletes by id only.
+async fn by_id(role: &str, client: &Client) -> Result<String, CliError> {
+    let route = by_name_or_id(role);
+    let found: AclRole = client.typed(&route, &client.read(&route, &[]).await?)?;
+    Ok(format!("/v1/acl/role/{}", segment(&found.id)))
+}
+
+async fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    if output.format() == Format::Json {
+        return output.json(answer);
+    }
+    let role: AclRole = client.typed("/v1/acl/role", answer)?;
+    let spelling = Spelling::for_user(client).await;
+    output.facts([
+        Fact::new("ID", Some(role.id)),
+        Fact::new("Name", Some(role.name)),
+        Fact::new("Description", Some(role.description).filter(|text| !text.is_empty())),
+        Fact::list("Policies", link_names(role.policies.as_deref())),
+        Fact::list("Services", services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling)),
+        Fact::list("Nodes", nodes(role.node_identities.as_deref())),
+    ])
+}
+
+async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let answer = client.list("/v1/acl/roles").await?;
+    if output.format() == Format::Json {
+        return output.json(&answer);
+    }
+    let roles: Vec<AclRole> = client.typed("/v1/acl/roles", &answer)?;
+    let spelling = Spelling::for_selection(&client.selection());
+    let rows = roles.into_iter().map(|role| {
+        let policies = or_dash(Some(link_names(role.policies.as_deref()).join(", ")));
+        let services =
+            or_dash(Some(services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling).join(", ")));
+        (role.namespace, [role.id, role.name, policies, services, role.description])
+    });
+    print_list(["ID", "Name", "Policies", "Services", "Description"], rows, client, output)
+}

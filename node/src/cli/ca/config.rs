@@ -1,0 +1,375 @@
+//! `carrack ca config`: the CA's configuration, read, changed and written back as a whole.
+
+use carrack_authority::x509::pem::CERTIFICATE;
+use carrack_daemon::server::error_reason::ErrorReason;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{config_file, rotation};
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output, visible},
+};
+
+pub(crate) const CONFIGURATION: &str = "/v1/connect/ca/configuration";
+
+/// Stands for the key where a whole file is given.
+const FILE: &str = "@";
+
+/// A key with its value, or a file with several.
+pub(crate) fn change(text: &str) -> Result<(String, String), String> {
+    match text.strip_prefix('@').filter(|path| !path.is_empty()) {
+        Some(path) => Ok((FILE.into(), path.into())),
+        None => key_value(text),
+    }
+}
+
+pub(crate) fn key_value(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
+        Some((key, value)) if !key.is_empty() => Ok((key.into(), value.into())),
+        _ => Err("write KEY=VALUE, for example LeafCertTTL=24h".into()),
+    }
+}
+
+pub(crate) fn show_configuration(answer: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
+    if output.format() == Format::Json {
+        return output.json(answer);
+    }
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let provider = answer.get("Provider").map(|provider| ["Provider".to_owned(), text(provider)]);
+    let config = in_effect(answer).as_object().into_iter().flatten();
+    // A PEM value continues in rows that have no key.
+    let rows = config.flat_map(|(key, value)| {
+        let keys = std::iter::once(key.clone()).chain(std::iter::repeat(String::new()));
+        keys.zip(text(value).trim_end().split('\n'))
+            .map(|(key, line)| [key, line.trim_end().to_owned()])
+            .collect::<Vec<_>>()
+    });
+    output.table(["Key", "Value"], provider.into_iter().chain(rows))
+}
+
+/// Every key with the value that holds; `Config` has those that somebody has written.
+pub(crate) fn in_effect(answer: &Value) -> &Value {
+    answer.get("Effective").unwrap_or(&answer["Config"])
+}
+
+/// The keys of a root. They are written only when they are to change: as they were read they would undo a rotation that began meanwhile.
+const OF_ROOTS: [&str; 3] = ["PrivateKeyType", "PrivateKeyBits", "RotationPeriod"];
+
+/// What a change of a life means for what is out already.
+const EFFECTS: [(&str, &str); 3] = [
+    (
+        "LeafCertTTL",
+        "leaves that are issued from now on live so long, or to the end of their issuer; those that are out keep their ends.",
+    ),
+    (
+        "IntermediateCertTTL",
+        "the next issuer of each server lives so long, or to the end of its root; those that sign now are renewed at half of theirs.",
+    ),
+    ("RootCertTTL", "the next root lives so long: `carrack ca rotate` makes one now."),
+];
+
+/// What the changes from one configuration to another mean.
+fn effects(before: &Value, after: &Value) -> Vec<String> {
+    let changed = EFFECTS.iter().filter(|(key, _)| before[key] != after[key]);
+    changed.map(|(key, effect)| format!("\n{key}: {effect}")).collect()
+}
+
+/// How the servers prove themselves to a provider.
+const LOGINS: [&str; 6] = ["Token", "TokenFile", "AuthMethod", "Pin", "PinFile", "PinVariable"];
+
+/// How often a change is tried again because somebody else was faster.
+const CHANGED_MEANWHILE_MAX: usize = 20;
+
+/// The keys of every provider: those of another one go when the root moves.
+const OF_ALL_PROVIDERS: [&str; 8] = [
+    "CSRMaxConcurrent",
+    "CSRMaxPerSecond",
+    "IntermediateCertTTL",
+    "LeafCertTTL",
+    "PrivateKeyBits",
+    "PrivateKeyType",
+    "RootCertTTL",
+    "RotationPeriod",
+];
+/// The other keys: messages name them although they look like random text.
+const OF_ONE_PROVIDER: [&str; 29] = [
+    "Address",
+    "AuthMethod",
+    "CAFile",
+    "CAPath",
+    "CertFile",
+    "DeleteOnExit",
+    "Endpoint",
+    "ExistingARN",
+    "IntermediatePKINamespace",
+    "IntermediatePKIPath",
+    "KeyFile",
+    "KeyLabel",
+    "Module",
+    "Namespace",
+    "Pin",
+    "PinFile",
+    "PinVariable",
+    "PrivateKey",
+    "Region",
+    "RootCert",
+    "RootPKINamespace",
+    "RootPKIPath",
+    "SkipValidate",
+    "TLSServerName",
+    "TLSSkipVerify",
+    "Token",
+    "TokenFile",
+    "TokenLabel",
+    "ForceWithoutCrossSigning",
+];
+
+/// Whether it is the name of a key of the configuration.
+pub(crate) fn is_key_of_configuration(text: &str) -> bool {
+    OF_ALL_PROVIDERS.iter().chain(&OF_ONE_PROVIDER).any(|key| is_key(text, key))
+}
+
+/// Secrets, which other users of the machine would see on a command line.
+const SECRETS: [(&str, &str); 3] = [("PrivateKey", "a private key"), ("Token", "a token"), ("Pin", "a PIN")];
+
+/// What the command line asks for, with what its files hold.
+pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<(String, Value)>, CliError> {
+    let mut changes = Vec::new();
+    for (key, value) in given {
+        if key == FILE {
+            changes.extend(config_file::read(value.as_ref())?);
+            continue;
+        }
+        // An empty value would be the default: who types one has a variable that is not set.
+        if value.trim().is_empty() {
+            return Err(CliError::usage(
+                format!("{key} has no value"),
+                "write KEY=VALUE, for example LeafCertTTL=24h; `carrack ca config` shows what is set",
+            ));
+        }
+        refuse_secret(key, value)?;
+        changes.push((key.clone(), value_of(key, value)?.into()));
+    }
+    let asks_for = |key: &str, wanted: &str| {
+        changes
+            .iter()
+            .any(|(found, value)| is_key(found, key) && value.as_str().is_some_and(|value| value.trim() == wanted))
+    };
+    if asks_for("LeafCertTTL", "0") {
+        return Err(CliError::usage("0 is no life of a leaf", "write a span such as LeafCertTTL=24h"));
+    }
+    if asks_for("PrivateKeyType", "ed25519") && !yes {
+        return Err(rotation::ed25519_needs_yes());
+    }
+    Ok(changes)
+}
+
+/// Refuses a secret on the command line.
+pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
+    if value.is_empty() || value.starts_with('@') {
+        return Ok(());
+    }
+    let named = SECRETS.iter().find(|(secret, _)| is_key(key, secret)).map(|(_, what)| *what);
+    let method =
+        Some(value).filter(|_| is_key(key, "AuthMethod")).and_then(|value| serde_json::from_str::<Value>(value).ok());
+    let parameters = method.iter().filter_map(Value::as_object).flatten().filter(|(name, _)| is_key(name, "Params"));
+    let mut names = parameters.filter_map(|(_, parameters)| parameters.as_object()).flat_map(|all| all.keys());
+    let in_method = names.any(|name| SECRET_PARAMETERS.iter().any(|secret| name.eq_ignore_ascii_case(secret)));
+    match named.or(in_method.then_some("a login with its secret")) {
+        None => Ok(()),
+        Some(secret) => Err(CliError::usage(
+            format!("{secret} on the command line is seen by everybody on this machine"),
+            format!("put it into a file that only you can read, and say {key}=@FILE"),
+        )),
+    }
+}
+
+/// Those among the `Params` of `AuthMethod`.
+const SECRET_PARAMETERS: [&str; 4] = ["password", "secret_id", "jwt", "token"];
+
+/// What a change of the configuration would do to the root.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Planned {
+    rotates: bool,
+    bridged: bool,
+    next_root: Option<String>,
+}
+
+/// `carrack ca config --plan`
+pub(crate) async fn plan_changes(
+    changes: &[(String, Value)],
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let before = client.read(CONFIGURATION, &[]).await?;
+    let answer = client.write(&format!("{CONFIGURATION}?plan=true"), &changed(&before, changes)?).await?;
+    if output.format() == Format::Json {
+        return output.json(&answer);
+    }
+    let planned: Planned = client.typed(CONFIGURATION, &answer)?;
+    if !planned.rotates {
+        return output.line("The root stays as it is. Nothing was changed.");
+    }
+    let next = planned.next_root.as_deref().map_or_else(|| "a new root".into(), visible);
+    output.line(&format!("A rotation leads to {next}."))?;
+    output.line(match planned.bridged {
+        true => "The active root cross-signs it. Nothing was changed: the same without --plan begins the rotation.",
+        false => "The active root does not cross-sign it: verifiers without an agent fail until they have the new bundle. Nothing was changed.",
+    })
+}
+
+/// Reads the configuration, changes the keys in it and writes the whole back: the API replaces it as a whole, if it is still the one that was
+/// read.
+pub(crate) async fn change_configuration(
+    changes: &[(String, Value)],
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    // A secondary knows nothing of the schedule: what is changed is the primary's.
+    let primary = rotation::primary(client).await?;
+    let of_primary: Vec<(&str, String)> = primary.map(|primary| ("dc", primary)).into_iter().collect();
+    let mut before = client.read(CONFIGURATION, &of_primary).await?;
+    for tries_left in (0..=CHANGED_MEANWHILE_MAX).rev() {
+        let path = format!("{CONFIGURATION}?cas={}", before["ModifyIndex"].as_u64().unwrap_or_default());
+        match client.write(&path, &changed(&before, changes)?).await {
+            Ok(_) => break,
+            Err(error)
+                if tries_left > 0 && is_outdated(&error) && {
+                    let now = client.read(CONFIGURATION, &of_primary).await?;
+                    let is_other = now["ModifyIndex"] != before["ModifyIndex"];
+                    before = now;
+                    is_other
+                } => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let read = in_effect(&before).clone();
+    let written = client.read(CONFIGURATION, &of_primary).await?;
+    show_configuration(&written, output)?;
+    if output.format() == Format::Table {
+        effects(&read, in_effect(&written)).iter().try_for_each(|line| output.line(line))?;
+    }
+    rotation::tell_under_way(client, output).await
+}
+
+/// Whether somebody was faster. Any other conflict is an answer: after a rollback the same change would begin the next rotation.
+fn is_outdated(error: &CliError) -> bool {
+    matches!(error, CliError::Refused { reason: Some(ErrorReason::RevisionMismatch), .. })
+}
+
+/// What is written: the configuration as it was read, with the changes in it.
+fn changed(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliError> {
+    let (read, mut config) = (in_effect(before), in_effect(before).clone());
+    let provider = changes.iter().rev().find(|(key, _)| is_key(key, "Provider")).and_then(|(_, value)| value.as_str());
+    let provider =
+        provider.map_or_else(|| before["Provider"].clone(), |provider| provider.trim().to_lowercase().into());
+    if let Some(config) = config.as_object_mut() {
+        let stays = provider == before["Provider"];
+        config
+            .retain(|key, _| !OF_ROOTS.contains(&key.as_str()) && (stays || OF_ALL_PROVIDERS.contains(&key.as_str())));
+        // Of the ways to log in there is one at a time.
+        if changes.iter().any(|(key, _)| LOGINS.iter().any(|login| is_key(key, login))) {
+            config.retain(|key, _| !LOGINS.contains(&key.as_str()));
+        }
+    }
+    for (key, value) in changes.iter().filter(|(key, _)| !is_key(key, "Provider")) {
+        // Consul's servers read keys without their letter case, and two spellings of one would be refused.
+        let known = read.as_object().into_iter().flat_map(|read| read.keys()).find(|known| is_key(key, known));
+        let key = known.unwrap_or(key);
+        let is_number = read.get(key).is_some_and(Value::is_number);
+        config[key.as_str()] =
+            match value.as_str().map(|text| (text.parse::<u64>(), serde_json::from_str::<Value>(text))) {
+                Some((Ok(number), _)) if is_number => json!(number),
+                // AuthMethod is an object.
+                Some((_, Ok(object @ Value::Object(_)))) => object,
+                _ => value.clone(),
+            };
+    }
+    Ok(json!({ "Provider": provider, "Config": config }))
+}
+
+/// The value of a key, from the file that it names.
+pub(crate) fn value_of(key: &str, value: &str) -> Result<String, CliError> {
+    value.strip_prefix('@').map_or_else(|| Ok(value.to_owned()), |path| text_of_file(key, path))
+}
+
+/// What a file gives for a key of the configuration.
+fn text_of_file(key: &str, path: &str) -> Result<String, CliError> {
+    let text = match is_key(key, "RootCert") {
+        true => files::pem(path.as_ref(), CERTIFICATE)?,
+        false => files::text(path.as_ref())?,
+    };
+    if text.trim().is_empty() {
+        return Err(CliError::usage(
+            format!("the file {path} is empty"),
+            format!("give one that holds {key}, or leave {key} out"),
+        ));
+    }
+    Ok(text)
+}
+
+/// Whether a key is this one: letter case and underscores do not matter to the server either.
+pub(crate) fn is_key(text: &str, key: &str) -> bool {
+    text.replace('_', "").eq_ignore_ascii_case(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_life_says_what_it_means_for_what_is_out() {
+        let before = json!({ "LeafCertTTL": "72h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 0 });
+        let after = json!({ "LeafCertTTL": "24h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 9 });
+        let said = effects(&before, &after);
+        assert!(said.len() == 1 && said[0].contains("LeafCertTTL: leaves that are issued from now on"), "{said:?}");
+        assert_eq!(effects(&before, &before), Vec::<String>::new());
+    }
+
+    #[test]
+    fn no_secret_is_taken_from_the_command_line() {
+        let method = |name: &str| format!(r#"{{"Type":"userpass","Params":{{"username":"ca","{name}":"p"}}}}"#);
+        for (key, value) in [
+            ("Token", "hvs.1"),
+            ("pin", "1"),
+            ("AuthMethod", &method("password")),
+            ("auth_method", &method("secret_id")),
+        ] {
+            let refused = refuse_secret(key, value).unwrap_err().to_string();
+            assert!(refused.contains("is seen by everybody"), "{refused}");
+        }
+        for (key, value) in
+            [("Token", "@token"), ("AuthMethod", &method("secret_id_file_path")), ("AuthMethod", "@auth.json")]
+        {
+            assert!(refuse_secret(key, value).is_ok(), "{key}={value}");
+        }
+    }
+
+    #[test]
+    fn the_keys_of_a_file_replace_those_that_were_read() {
+        let before = json!({ "Provider": "consul", "Effective": { "LeafCertTTL": "72h", "CSRMaxPerSecond": 0, "PrivateKeyBits": 256 } });
+        let file = [
+            ("Provider", json!("Vault")),
+            ("leaf_cert_ttl", json!("24h")),
+            ("csr_max_per_second", json!(9)),
+            ("address", json!("https://v:8200")),
+        ];
+        let written = changed(&before, &file.map(|(key, value)| (key.to_owned(), value))).unwrap();
+        let config = json!({ "LeafCertTTL": "24h", "CSRMaxPerSecond": 9, "address": "https://v:8200" });
+        assert_eq!(written, json!({ "Provider": "vault", "Config": config }));
+    }
+
+    #[test]
+    fn a_change_is_tried_again_after_another_change_and_not_after_a_rollback() {
+        let is_retried = |reason| {
+            let (address, request) = ("http://server".into(), format!("PUT {CONFIGURATION}"));
+            is_outdated(&CliError::Refused { address, request, status: 409, reason, text: String::new() })
+        };
+        assert!(is_retried(Some(ErrorReason::RevisionMismatch)));
+        assert!(!is_retried(None));
+    }
+}

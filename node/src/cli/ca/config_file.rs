@@ -1,0 +1,121 @@
+//! Files that configure the CA, as Consul's users have them: of `consul connect ca set-config`, or an agent's with `connect { ca_config }`.
+
+use std::path::Path;
+
+use carrack_authority::acl::hcl;
+use serde_json::{Map, Value};
+
+use crate::cli::{error::CliError, files, intention::config_entry::object};
+
+/// The keys of the configuration in a file, `Provider` among them.
+pub(crate) fn read(path: &Path) -> Result<Vec<(String, Value)>, CliError> {
+    let unreadable = |reason: String| {
+        CliError::usage(
+            format!("the CA configuration in {} cannot be read: {reason}", path.display()),
+            "write it as `consul connect ca set-config` takes it, with Provider and Config, or as an agent has it, with connect { ca_config { ... } }",
+        )
+    };
+    parse(&files::text(path)?).map_err(unreadable)
+}
+
+fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
+    let all = match text.trim_start().chars().next() {
+        None => return Err("the file is empty".into()),
+        Some('{') => serde_json::from_str(text).map_err(|error| error.to_string())?,
+        Some(_) => {
+            // What else an agent's file has is not of the CA, and may be there twice or have labels.
+            let mut items = hcl::parse(text).map_err(|error| error.to_string())?;
+            let is_of_ca =
+                |item: &hcl::Item| item.keys.first().is_some_and(|key| OF_FILES.iter().any(|of| is(&key.text, of)));
+            items.retain(is_of_ca);
+            object(items)?
+        }
+    };
+    let connect = field(&all, "connect").unwrap_or(&all);
+    let (provider, config) = (
+        field(connect, "caprovider").or_else(|| field(connect, "provider")),
+        field(connect, "caconfig").or_else(|| field(connect, "config")),
+    );
+    if provider.is_none() && config.is_none() {
+        return Err("it has neither Config nor ca_config".into());
+    }
+    let config = match config {
+        None | Some(Value::Null) => Map::new(),
+        Some(config) => single(config).as_object().cloned().ok_or("its Config is no object")?,
+    };
+    let beside = [("Provider", provider), ("ForceWithoutCrossSigning", field(connect, "forcewithoutcrosssigning"))];
+    let beside = beside.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.clone())));
+    // Consul's examples have keys without a value: they are absent.
+    Ok(beside.chain(config).filter(|(_, value)| !value.is_null() && *value != "").collect())
+}
+
+/// What is read at the top of a file.
+const OF_FILES: [&str; 6] = ["connect", "caprovider", "caconfig", "provider", "config", "forcewithoutcrosssigning"];
+
+fn is(text: &str, name: &str) -> bool {
+    text.replace('_', "").eq_ignore_ascii_case(name)
+}
+
+fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    single(value).as_object()?.iter().find(|(key, _)| is(key, name)).map(|(_, value)| value)
+}
+
+/// In JSON a block may stand as a list of one.
+fn single(value: &Value) -> &Value {
+    match value.as_array().map(Vec::as_slice) {
+        Some([only]) => only,
+        _ => value,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const AGENT: &str = r#"
+        datacenter = "dc1"
+        service "web" { port = 80 }
+        service "db" { port = 90 }
+        connect {
+          enabled = true
+          ca_provider = "vault"
+          ca_config {
+            address = "https://vault:8200"
+            root_pki_path = "connect-root"
+            auth_method { type = "kubernetes" params { role = "carrack" } }
+            skip_validate = true
+          }
+        }
+    "#;
+
+    #[test]
+    fn files_of_an_agent_and_of_set_config_are_read_in_hcl_and_json() {
+        let config = json!({
+            "address": "https://vault:8200", "root_pki_path": "connect-root",
+            "auth_method": { "type": "kubernetes", "params": { "role": "carrack" } }, "skip_validate": true,
+        });
+        let as_list = json!({ "connect": [{ "ca_provider": "vault", "ca_config": [config] }], "server": true });
+        let set_config = json!({ "Provider": "vault", "Config": config, "ModifyIndex": 9 });
+        for text in [AGENT.to_owned(), as_list.to_string(), set_config.to_string()] {
+            let read: Map<String, Value> = parse(&text).unwrap().into_iter().collect();
+            let mut expected = config.as_object().unwrap().clone();
+            expected.insert("Provider".into(), "vault".into());
+            assert_eq!(read, expected, "{text}");
+        }
+        let short = parse("Provider = \"consul\"\nConfig { LeafCertTTL = \"24h\" }\nForceWithoutCrossSigning = true");
+        let names: Vec<String> = short.unwrap().into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["Provider", "ForceWithoutCrossSigning", "LeafCertTTL"]);
+    }
+
+    #[test]
+    fn a_file_without_a_configuration_says_what_is_missing() {
+        for (text, words) in
+            [("", "empty"), ("{", "EOF"), ("connect { enabled = true }", "neither Config"), ("a b", "line 1")]
+        {
+            let error = parse(text).unwrap_err();
+            assert!(error.contains(words), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! `carrack ca export`: what brings the root back when every server is lost.
+
+use std::path::{Path, PathBuf};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde::{Deserialize, Deserializer, de::Error};
+use serde_json::json;
+
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output, visible},
+};
+
+const SEALED_ROOT: &str = "/v1/carrack/ca/sealed-root";
+const CERTIFICATE: &str = "root.pem";
+const KEY: &str = "root.key.age";
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SealedRoot {
+    #[serde(rename = "ID")]
+    id: String,
+    root_cert: String,
+    #[serde(deserialize_with = "of_base64")]
+    sealed_key: Vec<u8>,
+    recipient: String,
+}
+
+fn of_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    STANDARD.decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let sealed: SealedRoot = client.typed(SEALED_ROOT, &client.read(SEALED_ROOT, &[]).await?)?;
+    let written =
+        [(CERTIFICATE.to_owned(), sealed.root_cert.as_bytes()), (KEY.to_owned(), sealed.sealed_key.as_slice())];
+    let written: Vec<PathBuf> = files::write_all(directory, &written)?;
+    if output.format() == Format::Json {
+        let files: Vec<String> = written.iter().map(|path| path.display().to_string()).collect();
+        return output.json(&json!({ "ID": sealed.id, "Recipient": sealed.recipient, "Files": files }));
+    }
+    let directory = directory.display();
+    output.line(&format!("{directory}/{CERTIFICATE} is the root {}.", visible(&sealed.id)))?;
+    output.line(&format!("{directory}/{KEY} is its key, sealed to {}.", visible(&sealed.recipient)))?;
+    output.line(
+        "Keep both where no server is, apart from the recovery key, and write them anew after each rotation. docs/recovery.md says how they \
+         bring the root back.",
+    )
+}

@@ -1,0 +1,466 @@
+//! `carrack ca status`: where a rotation is, who is waited for, and what to type; and what is left under each root.
+
+use std::collections::BTreeSet;
+
+use carrack_authority::spiffe::{SpiffeId, SpiffePath};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::rotation_watch::{ProbeArguments, Watch};
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    namespace::scope::Spelling,
+    output::{Format, Output, for_shell, visible},
+};
+
+const STATUS: &str = "/v1/carrack/ca";
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct CaStatus {
+    pub(crate) datacenter: String,
+    pub(crate) primary: String,
+    pub(crate) halted: bool,
+    #[serde(default)]
+    halt_unknown: Option<String>,
+    #[serde(default)]
+    following: Option<Following>,
+    #[serde(default)]
+    leader: Option<String>,
+    pub(crate) rotation: Option<Rotation>,
+    pub(crate) last_rotation: Option<Rotation>,
+    #[serde(default)]
+    pub(crate) taken_back: Option<Rotation>,
+    rotation_period: Option<String>,
+    #[serde(default)]
+    pub(crate) schedule_held: Option<String>,
+    pub(crate) roots: Vec<Root>,
+    pub(crate) datacenters: Vec<Datacenter>,
+    /// An older server does not tell, and neither of what follows.
+    #[serde(default)]
+    pub(crate) compromised_servers: Vec<Compromised>,
+    /// Of the server CA.
+    #[serde(default)]
+    server_roots: Vec<ServerRoot>,
+}
+
+/// A server in other hands.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Compromised {
+    pub(crate) datacenter: String,
+    #[serde(rename = "NodeID")]
+    pub(crate) node: u64,
+    pub(crate) node_name: Option<String>,
+    reason: String,
+    since: String,
+    waits: Option<String>,
+}
+
+impl Compromised {
+    fn lines(&self) -> Vec<String> {
+        let (datacenter, since, reason) = (visible(&self.datacenter), visible(&self.since), visible(&self.reason));
+        let name = self.node_name.as_ref().map(|name| format!("{} ", visible(name))).unwrap_or_default();
+        let first = format!("Server {name}({}) of {datacenter} is in other hands since {since}: {reason}", self.node);
+        let waits = self.waits.as_deref().unwrap_or("what it had is being made worthless");
+        vec![first.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServerRoot {
+    #[serde(rename = "ID")]
+    id: String,
+    phase: String,
+    not_after: String,
+    servers: Vec<String>,
+}
+
+impl ServerRoot {
+    fn line(&self) -> String {
+        let (id, not_after) = (visible(&self.id), visible(&self.not_after));
+        let servers: Vec<String> = self.servers.iter().map(|name| visible(name).to_string()).collect();
+        match (&*self.phase, servers.is_empty()) {
+            ("active", _) => format!("Server CA {id}: until {not_after}"),
+            (_, true) => format!("  its retired root {id} is about to leave the bundle"),
+            (_, false) => {
+                format!("  its retired root {id} is still the issuer of certificates of {}", servers.join(", "))
+            }
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Following {
+    activation: u64,
+    #[serde(rename = "RootID")]
+    root: String,
+    waits: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Rotation {
+    #[serde(rename = "ID")]
+    pub(crate) id: u64,
+    pub(crate) cause: String,
+    pub(crate) phase: String,
+    #[serde(rename = "FormerRootID")]
+    pub(crate) former_root: String,
+    #[serde(rename = "RootID")]
+    pub(crate) root: Option<String>,
+    began_at: String,
+    #[serde(default)]
+    pub(crate) activated_at: Option<String>,
+    pub(crate) ended_at: Option<String>,
+    pub(crate) waits: Vec<String>,
+    #[serde(default)]
+    pub(crate) rolls_back: bool,
+    #[serde(default)]
+    irreversible: bool,
+    #[serde(default)]
+    pub(crate) cut_off_if_forced: Vec<String>,
+    #[serde(default)]
+    pub(crate) paused: bool,
+    pub(crate) partner_wait_until: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Root {
+    #[serde(rename = "ID")]
+    pub(crate) id: String,
+    pub(crate) phase: String,
+    pub(crate) since: String,
+    key_type: String,
+    not_after: String,
+    bridge: Option<Value>,
+    tainted: Option<String>,
+    revoked_issuer_advice: Option<String>,
+    pub(crate) leaves: Vec<Leaves>,
+    waits: Vec<String>,
+    #[serde(default)]
+    unattended: Vec<Unattended>,
+    #[serde(default)]
+    unattended_leaves: u64,
+}
+
+/// A leaf that somebody has fetched for himself, and that no agent renews.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Unattended {
+    identity: String,
+    serial_number: String,
+    #[serde(default)]
+    slot: String,
+    not_after: String,
+    #[serde(default)]
+    abandoned: bool,
+    #[serde(skip)]
+    spelling: Spelling,
+}
+
+impl Unattended {
+    /// How it is replaced. `carrack leaf get` writes host and directory into the slot; other leaves were made in other ways.
+    fn again(&self) -> String {
+        let service = match self.identity.parse::<SpiffeId>() {
+            Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service,
+            _ => return "getting it again".into(),
+        };
+        match self.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
+            Some((host, directory)) => {
+                let service = self.spelling.format(service.as_str());
+                let command = format!("carrack leaf get {service} --out {}", for_shell(directory));
+                format!("`{}` on {}", visible(&command), visible(host))
+            }
+            None => "getting it again as it was made, such as with `carrack sign`,".into(),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Leaves {
+    pub(crate) datacenter: String,
+    pub(crate) current: u64,
+    unexpired: u64,
+    last_not_after: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Datacenter {
+    pub(crate) name: String,
+    halted: bool,
+    lagging_agents: u64,
+    absent_servers: u64,
+    heard_at: Option<String>,
+}
+
+impl CaStatus {
+    /// The leaves that are issued under another root than the active one and in use, and all that are in use.
+    pub(crate) fn to_drain(&self) -> (u64, u64) {
+        let current = |root: &Root| root.leaves.iter().fold(0, |sum: u64, left| sum.saturating_add(left.current));
+        let sum = |of: &mut dyn Iterator<Item = &Root>| of.map(current).fold(0, u64::saturating_add);
+        let left = sum(&mut self.roots.iter().filter(|root| root.phase == "retired"));
+        (left, sum(&mut self.roots.iter()))
+    }
+
+    /// Whether no rotation is under way, and no leaf that is renewed by itself is under a retired root.
+    pub(crate) fn is_over(&self) -> bool {
+        let unattended = self.roots.iter().map(|root| root.unattended_leaves).fold(0, u64::saturating_add);
+        self.rotation.is_none() && self.to_drain().0 <= unattended
+    }
+
+    /// Which leaves a retired root keeps that nobody renews by himself, and what to do.
+    pub(crate) fn unattended_lines(&self) -> Vec<String> {
+        self.roots.iter().flat_map(unattended_lines).collect()
+    }
+
+    /// One line for each root that has a revoked issuer, with the steps that remove the root.
+    pub(crate) fn revoked_issuer_lines(&self) -> Vec<String> {
+        let advice = self.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
+        advice.map(|advice| format!("Action required: {}", visible(advice))).collect()
+    }
+
+    /// The other datacenters whose leaves retired roots wait for.
+    fn left_elsewhere(&self) -> Vec<String> {
+        let retired = self.roots.iter().filter(|root| root.phase == "retired");
+        let left = retired.flat_map(|root| &root.leaves).filter(|left| left.current > 0);
+        let names = left.map(|left| left.datacenter.clone()).filter(|name| *name != self.datacenter);
+        names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Takes over what another datacenter says of its own leaves.
+    fn add_unattended(&mut self, other: Self) {
+        for root in other.roots.into_iter().filter(|root| root.unattended_leaves > 0) {
+            if let Some(own) = self.roots.iter_mut().find(|own| own.id == root.id) {
+                own.unattended_leaves += root.unattended_leaves;
+                own.unattended.extend(root.unattended);
+            }
+        }
+    }
+}
+
+fn unattended_lines(root: &Root) -> Vec<String> {
+    let line = |leaf: &Unattended| {
+        let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
+        if leaf.abandoned {
+            return format!(
+                "  an agent replaced its certificate for {identity} after a restart, and the old one expires {}; `carrack leaf revoke {serial}` \
+                 releases the root earlier",
+                visible(&leaf.not_after)
+            );
+        }
+        let again = leaf.again();
+        format!(
+            "  nobody renews {identity}, which ends {}: {again} replaces it, `carrack leaf revoke {serial}` has it refused",
+            visible(&leaf.not_after)
+        )
+    };
+    let more = root.unattended_leaves.saturating_sub(root.unattended.len() as u64);
+    let more =
+        (more > 0).then(|| format!("  nobody renews {more} more: `carrack leaf list --root {}`", visible(&root.id)));
+    root.unattended.iter().map(line).chain(more).collect()
+}
+
+/// Parses a status, and sets the spelling of the service names in the commands that it suggests.
+async fn parse(answer: &Value, client: &Client) -> Result<CaStatus, CliError> {
+    let mut status: CaStatus = client.typed(STATUS, answer)?;
+    if status.roots.iter().any(|root| !root.unattended.is_empty()) {
+        let spelling = Spelling::for_user(client).await;
+        status.roots.iter_mut().flat_map(|root| &mut root.unattended).for_each(|leaf| leaf.spelling = spelling);
+    }
+    Ok(status)
+}
+
+pub(crate) async fn fetch(client: &Client) -> Result<(CaStatus, Value), CliError> {
+    let answer = client.read(STATUS, &[]).await?;
+    Ok((parse(&answer, client).await?, answer))
+}
+
+/// The status of the datacenter where roots are rotated, whichever one is asked.
+pub(crate) async fn fetch_of_primary(client: &Client) -> Result<(CaStatus, Value), CliError> {
+    let (status, answer) = fetch(client).await?;
+    if status.datacenter == status.primary {
+        return Ok((status, answer));
+    }
+    let answer = client.read(STATUS, &[("dc", status.primary.clone())]).await?;
+    Ok((parse(&answer, client).await?, answer))
+}
+
+/// The same, while the former root drains: with the leaves of other datacenters that nobody renews.
+pub(crate) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value), CliError> {
+    let (mut status, answer) = fetch_of_primary(client).await?;
+    if status.rotation.is_none() {
+        for name in status.left_elsewhere() {
+            // One that does not answer has told how many leaves it has; whose they are is known when it does.
+            if let Ok(other) = client.read(STATUS, &[("dc", name)]).await {
+                status.add_unattended(parse(&other, client).await?);
+            }
+        }
+    }
+    Ok((status, answer))
+}
+
+/// `carrack ca status`
+pub(crate) async fn status(
+    watch: bool,
+    probes: &ProbeArguments,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    if watch {
+        return Watch::start(probes, client).await?.run(output).await;
+    }
+    let (status, answer) = fetch(client).await?;
+    if output.format() == Format::Json {
+        return output.json(&answer);
+    }
+    for line in lines(&status) {
+        output.line(&line)?;
+    }
+    Ok(())
+}
+
+fn lines(status: &CaStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    if status.halted {
+        lines.push("Issuing is halted: `carrack ca unhalt` lets it go on.".to_owned());
+    }
+    lines.extend(status.halt_unknown.iter().map(|reason| format!("Issuing has stopped: {}", visible(reason))));
+    match (&status.rotation, &status.last_rotation) {
+        (Some(rotation), _) => {
+            lines.push(format!("Rotation {}: {}", rotation.id, visible(&rotation.phase)));
+            lines.push(format!("  begun at {}: {}", visible(&rotation.began_at), visible(&rotation.cause)));
+            lines.push(format!("  from {}", visible(&rotation.former_root)));
+            lines.extend(rotation.root.iter().map(|root| format!("  to   {}", visible(root))));
+            lines.extend(rotation.waits.iter().map(|wait| format!("  waiting: {}", visible(wait))));
+            // Why a step fails its server alone knows.
+            let leader = status.leader.as_ref().filter(|_| rotation.waits.is_empty());
+            lines.extend(leader.map(|leader| {
+                format!("  if it does not go on: {}, which leads, knows why; ask it with --http-addr", visible(leader))
+            }));
+            lines.extend(ways(rotation));
+        }
+        (None, Some(last)) => {
+            let ended = last.ended_at.as_deref().unwrap_or_default();
+            let how = match &*last.phase {
+                "abandoned" => "was rolled back before it had activated its root,".to_owned(),
+                phase => visible(phase).to_string(),
+            };
+            lines.push(format!("No rotation is under way; rotation {} {how} at {}.", last.id, visible(ended)));
+        }
+        (None, None) if status.datacenter != status.primary => {
+            lines.push(format!("Roots are rotated in the primary datacenter {}.", visible(&status.primary)));
+        }
+        (None, None) => lines.push("The root was never rotated.".to_owned()),
+    }
+    let is_news = |taken: &&Rotation| status.last_rotation.as_ref().is_none_or(|last| last.id < taken.id);
+    if let Some(taken) = status.taken_back.as_ref().filter(is_news) {
+        let ended = taken.ended_at.as_deref().unwrap_or_default();
+        lines.push(format!(
+            "Rotation {} was rolled back at {}, before it had activated its root.",
+            taken.id,
+            visible(ended)
+        ));
+    }
+    if let Some(Following { activation, root, waits }) = &status.following {
+        let (primary, root) = (visible(&status.primary), visible(root));
+        lines.push(format!(
+            "{primary} has activated {root} (activation {activation}), under which nothing is issued here yet."
+        ));
+        lines.extend(waits.iter().map(|wait| format!("  waiting: {}", visible(wait))));
+    }
+    let under_way =
+        status.rotation.iter().flat_map(|it| &it.waits).chain(status.following.iter().flat_map(|it| &it.waits));
+    if let Some(leader) = status.leader.as_ref().filter(|_| under_way.count() > 0) {
+        lines.push(format!(
+            "  Servers that do not answer are not waited for: {}, which leads, knows which.",
+            visible(leader)
+        ));
+    }
+    lines.extend(status.rotation_period.iter().map(|period| scheduled(period, status.schedule_held.as_deref())));
+    for root in &status.roots {
+        lines.extend(root_lines(root));
+    }
+    lines.extend(status.revoked_issuer_lines().iter().map(|line| format!("\n{line}")));
+    lines.extend(status.compromised_servers.iter().flat_map(Compromised::lines));
+    lines.extend(status.server_roots.iter().map(ServerRoot::line));
+    for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {
+        let (name, lagging, absent) = (visible(&other.name), other.lagging_agents, other.absent_servers);
+        lines.push(format!("Datacenter {name}: {lagging} agents lag, {absent} servers do not answer."));
+    }
+    for halted in status.datacenters.iter().filter(|it| it.halted && !status.halted) {
+        lines.push(format!("Datacenter {} is halted: it records no issuer and no leaf.", visible(&halted.name)));
+    }
+    for silent in status.datacenters.iter().filter(|it| it.heard_at.is_none()) {
+        lines.push(format!("Datacenter {} has never reported its servers.", visible(&silent.name)));
+    }
+    lines
+}
+
+/// How often the root is rotated, and why it is not.
+pub(crate) fn scheduled(period: &str, held: Option<&str>) -> String {
+    let period = visible(period);
+    match held {
+        None => format!("The root is rotated every {period}."),
+        Some(held) => format!("The root would be rotated every {period}, and is not: {}.", visible(held)),
+    }
+}
+
+/// What an operator can type now.
+fn ways(rotation: &Rotation) -> Vec<String> {
+    let (id, former) = (rotation.id, visible(&rotation.former_root));
+    let is_activated = rotation.activated_at.is_some();
+    let mut ways = Vec::new();
+    match &*rotation.phase {
+        "paused" => ways.push("  to continue: `carrack ca resume`".to_owned()),
+        "halted" => ways.push("  to continue: `carrack ca unhalt`, which resumes all issuing".to_owned()),
+        _ if is_activated => ways.push("  it ends by itself when they have followed".to_owned()),
+        _ => {}
+    }
+    let waits_for_partners = rotation.partner_wait_until.is_some();
+    if waits_for_partners {
+        ways.push("  to skip the wait for partners: `carrack ca resume --skip-partner-wait`".to_owned());
+    }
+    if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
+        ways.push("  to continue without them: `carrack ca rotate --force-activate`; otherwise it continues when they are back".to_owned());
+        ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    then {}", visible(who))));
+    }
+    if rotation.irreversible {
+        return ways;
+    }
+    ways.push(match (rotation.rolls_back, is_activated) {
+        (true, false) => format!("  to cancel the rollback: `carrack ca rollback {id}`; {former} stays active"),
+        (true, true) => format!("  to make {former} active again: `carrack ca rollback {id}`"),
+        (false, false) => format!("  to roll it back: `carrack ca rollback`; {former} stays active"),
+        (false, true) => format!("  to roll it back: `carrack ca rollback`; {former} becomes active again"),
+    });
+    ways
+}
+
+fn root_lines(root: &Root) -> Vec<String> {
+    let bridge = if root.bridge.is_some() { ", with a bridge" } else { "" };
+    let (id, phase, since, end) =
+        (visible(&root.id), visible(&root.phase), visible(&root.since), visible(&root.not_after));
+    let mut lines = vec![
+        format!("\nRoot {id}"),
+        format!("  {phase} since {since}, {}{bridge}, ends {end}", visible(&root.key_type)),
+    ];
+    lines.extend(root.tainted.iter().map(|reason| format!("  tainted: {}", visible(reason))));
+    for left in root.leaves.iter().filter(|left| left.unexpired > 0) {
+        let last = left
+            .last_not_after
+            .as_deref()
+            .map_or_else(String::new, |last| format!(", the last ends {}", visible(last)));
+        let (datacenter, current, unexpired) = (visible(&left.datacenter), left.current, left.unexpired);
+        lines.push(format!("  {datacenter}: {current} leaves in use, {unexpired} that have not ended{last}"));
+    }
+    lines.extend(root.waits.iter().map(|wait| format!("  stays: {}", visible(wait))));
+    lines.extend(unattended_lines(root));
+    lines
+}

@@ -1,0 +1,242 @@
+//! Which server a command speaks to, with which token, trusting which CA: flags, then `CARRACK_*`, then Consul's names for the same.
+
+use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
+
+use carrack_authority::{redacted::Given, spiffe::Name};
+
+use crate::cli::{error::CliError, files, namespace::scope::NamespaceSelection};
+
+/// The address without any setting.
+const DEFAULT_ADDRESS: &str = "http://127.0.0.1:8500";
+
+/// The flags that say where a command's server is. Each has a variable, and Consul's variable behind it.
+#[derive(Clone, Default, clap::Args)]
+pub struct ConnectionArgs {
+    /// Address of a server's HTTP API [env: CARRACK_HTTP_ADDR, CONSUL_HTTP_ADDR; default: http://127.0.0.1:8500]
+    #[arg(long, global = true, value_name = "ADDRESS", help_heading = "Connection")]
+    pub http_addr: Option<String>,
+    /// Secret of the token to act with; @FILE reads it from a file [env: CARRACK_TOKEN, CONSUL_HTTP_TOKEN]
+    #[arg(long, global = true, value_name = "SECRET", help_heading = "Connection")]
+    pub token: Option<String>,
+    /// PEM file of the CAs to trust for https, or a directory of such files [env: CARRACK_CACERT, CONSUL_CACERT, CONSUL_CAPATH]
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Connection")]
+    pub cacert: Option<PathBuf>,
+    /// Namespace for commands that act on services, intentions or ACLs; `*` lists all namespaces [env: CARRACK_NAMESPACE, CONSUL_NAMESPACE; default: the token's]
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
+    pub namespace: Option<String>,
+}
+
+/// Where a command's server is.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Connection {
+    /// `http://host:port` or `https://host:port`, without a slash at the end.
+    pub address: String,
+    /// The token's secret.
+    pub token: Option<String>,
+    /// The file of the CAs to trust.
+    pub cacert: Option<PathBuf>,
+    /// The namespace of what commands are about; `None`: the token's.
+    pub namespace: Option<String>,
+}
+
+/// The secret stays out of logs and panics.
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let token = self.token.as_ref().map(|_| "...");
+        write!(f, "Connection({}, token {token:?}, cacert {:?})", self.address, self.cacert)
+    }
+}
+
+impl ConnectionArgs {
+    /// The connection that flags and environment give.
+    pub fn resolve(&self, environment: &BTreeMap<String, String>) -> Result<Connection, CliError> {
+        // An empty variable is one that is not set, and white space around a value comes from a file or a shell.
+        let set = |name: &str| environment.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
+        let variable = |ours: &str, consuls: &str| set(ours).or_else(|| set(consuls)).map(str::to_owned);
+        let own = self.http_addr.clone().or_else(|| set("CARRACK_HTTP_ADDR").map(str::to_owned));
+        let is_tls = set("CONSUL_HTTP_SSL").map(truth).transpose()?.unwrap_or_default();
+        // Consul's clients never go back to plain HTTP where TLS is asked for, whatever its address says.
+        let consuls = set("CONSUL_HTTP_ADDR").map(|text| match text.strip_prefix("http://").filter(|_| is_tls) {
+            Some(rest) => format!("https://{rest}"),
+            None => text.to_owned(),
+        });
+        let address = own.or(consuls);
+        let token = self.token.as_ref().map(|token| token.trim().to_owned());
+        let token = token.or_else(|| set("CARRACK_TOKEN").or_else(|| set("CONSUL_HTTP_TOKEN")).map(str::to_owned));
+        let token = token.map(|token| files::secret(&token)).transpose()?;
+        let token = match (token, set("CONSUL_HTTP_TOKEN_FILE")) {
+            (None, Some(path)) => Some(files::secret_text(path.as_ref())?.trim().to_owned()),
+            (token, _) => token,
+        };
+        let namespace = self.validated_namespace(environment)?;
+        let address = normalised(address.as_deref().unwrap_or(DEFAULT_ADDRESS), is_tls)?;
+        // The directory of a Consul that was here matters where there is somebody to trust.
+        let directory = || set("CONSUL_CAPATH").filter(|_| address.starts_with("https://")).map(str::to_owned);
+        let cacert = variable("CARRACK_CACERT", "CONSUL_CACERT").or_else(directory);
+        let cacert = self.cacert.clone().or_else(|| cacert.map(PathBuf::from));
+        Ok(Connection { address, token, cacert, namespace })
+    }
+
+    /// The namespace that flags and environment select, for commands that do not connect to a server.
+    pub(crate) fn selection(&self, environment: &BTreeMap<String, String>) -> Result<NamespaceSelection, CliError> {
+        Ok(NamespaceSelection::from_validated(self.validated_namespace(environment)?.as_deref()))
+    }
+
+    fn validated_namespace(&self, environment: &BTreeMap<String, String>) -> Result<Option<String>, CliError> {
+        let named = self.namespace.as_deref().or_else(|| namespace_variable(environment).map(|(_, value)| value));
+        named.map(checked_namespace).transpose()
+    }
+}
+
+/// The name and value of the environment variable that selects the namespace, if one is set.
+pub(crate) fn namespace_variable(environment: &BTreeMap<String, String>) -> Option<(&'static str, &str)> {
+    let variables = ["CARRACK_NAMESPACE", "CONSUL_NAMESPACE"].into_iter();
+    variables.filter_map(|name| Some((name, environment.get(name)?.trim()))).find(|(_, value)| !value.is_empty())
+}
+
+/// Whether TLS is asked for. Go's tools take a word that they do not know for no, with a warning; what people mean by it is read here.
+fn truth(text: &str) -> Result<bool, CliError> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
+        "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
+        _ => Err(CliError::usage(
+            format!("CONSUL_HTTP_SSL is `{}`, which says neither yes nor no", Given::new(text)),
+            "set it to true or false",
+        )),
+    }
+}
+
+fn checked_namespace(text: &str) -> Result<String, CliError> {
+    let text = text.to_ascii_lowercase();
+    if text != "*" {
+        Name::parse_namespace(&text).map_err(|error| {
+            CliError::usage(error.to_string(), "`carrack namespace list` shows those that are there")
+        })?;
+    }
+    Ok(text)
+}
+
+/// An address with its scheme and without a slash at the end. Consul's tools take `host:port` too.
+pub(crate) fn normalised(text: &str, is_tls: bool) -> Result<String, CliError> {
+    if let Some((before, host)) = text.rsplit_once('@') {
+        // A user and a password, which are not repeated.
+        let scheme = before.split_once("://").map(|(scheme, _)| format!("{scheme}://")).unwrap_or_default();
+        let what = format!("the address `{scheme}...@{host}` has something before the `@`");
+        return Err(CliError::usage(what, "leave that out; a token is given with --token or CARRACK_TOKEN"));
+    }
+    let (scheme, rest) = match text.split_once("://") {
+        Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
+        Some((scheme, _)) => {
+            return Err(CliError::usage(
+                format!("the address `{text}` has the scheme `{scheme}`"),
+                "use http://127.0.0.1:8500 or https://host:8501",
+            ));
+        }
+        None if is_tls => ("https", text),
+        None => ("http", text),
+    };
+    let rest = rest.trim_end_matches('/');
+    if rest.is_empty() || rest.contains(['/', '?', '#', ' ']) {
+        let what = format!("the address `{text}` is no host with a port");
+        return Err(CliError::usage(what, "use http://127.0.0.1:8500 or https://host:8501"));
+    }
+    if scheme == "http" && !is_loopback(rest) {
+        let what = format!("plain HTTP to `{rest}` would send the token in clear");
+        return Err(CliError::usage(what, format!("use https://{rest}, port 8501, with --cacert")));
+    }
+    Ok(format!("{scheme}://{rest}"))
+}
+
+fn is_loopback(host_and_port: &str) -> bool {
+    let host = match host_and_port.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => host_and_port,
+    };
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn environment(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
+    }
+
+    #[test]
+    fn a_flag_beats_carracks_variable_and_that_beats_consuls() {
+        let variables = environment(&[
+            ("CARRACK_HTTP_ADDR", "https://a.example:8501"),
+            ("CONSUL_HTTP_ADDR", "https://b.example:8501"),
+            ("CONSUL_HTTP_TOKEN", "secret"),
+            ("CONSUL_CACERT", "ca.pem"),
+        ]);
+        let resolved = ConnectionArgs::default().resolve(&variables).expect("it is valid");
+        assert_eq!(resolved.address, "https://a.example:8501");
+        assert_eq!(resolved.token.as_deref(), Some("secret"));
+        assert_eq!(resolved.cacert, Some("ca.pem".into()));
+        assert!(!format!("{resolved:?}").contains("secret"));
+        let sparse = environment(&[
+            ("CARRACK_HTTP_ADDR", ""),
+            ("CONSUL_HTTP_ADDR", "http://b.example:8501"),
+            ("CONSUL_HTTP_SSL", "TRUE"),
+            ("CARRACK_TOKEN", " secret\n"),
+        ]);
+        let resolved = ConnectionArgs::default().resolve(&sparse).expect("it is valid");
+        assert_eq!((&*resolved.address, resolved.token.as_deref()), ("https://b.example:8501", Some("secret")));
+        let flags = ConnectionArgs { http_addr: Some("127.0.0.1:9500".into()), ..ConnectionArgs::default() };
+        assert_eq!(flags.resolve(&variables).expect("it is valid").address, "http://127.0.0.1:9500");
+        assert_eq!(
+            ConnectionArgs::default().resolve(&BTreeMap::new()).expect("it is valid").address,
+            "http://127.0.0.1:8500"
+        );
+    }
+
+    #[test]
+    fn consuls_other_variables_count_and_a_token_may_be_in_a_file() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("token");
+        std::fs::write(&file, "secret\n").expect("it is written");
+        let flags = ConnectionArgs { token: Some(format!("@{}", file.display())), ..ConnectionArgs::default() };
+        let with = |ssl: &str| {
+            let variables =
+                [("CONSUL_CAPATH", "cas"), ("CONSUL_HTTP_ADDR", "127.0.0.1:8501"), ("CONSUL_HTTP_SSL", ssl)];
+            flags.resolve(&environment(&variables))
+        };
+        let resolved = with("yes").expect("it is valid");
+        assert_eq!((&*resolved.address, resolved.token.as_deref()), ("https://127.0.0.1:8501", Some("secret")));
+        assert_eq!(resolved.cacert, Some("cas".into()));
+        assert_eq!(with("0").expect("it is valid").address, "http://127.0.0.1:8501");
+        assert!(with("maybe").expect_err("it is no truth").report().contains("neither yes nor no"));
+    }
+
+    #[test]
+    fn addresses_of_consuls_forms_are_read() {
+        for (text, expected) in [
+            ("localhost:8500", "http://localhost:8500"),
+            ("http://127.0.0.1:8500/", "http://127.0.0.1:8500"),
+            ("http://[::1]:8500", "http://[::1]:8500"),
+            ("https://10.0.0.1:8501", "https://10.0.0.1:8501"),
+        ] {
+            assert_eq!(normalised(text, false).expect("it is valid"), expected);
+        }
+        assert_eq!(normalised("10.0.0.1:8501", true).expect("it is valid"), "https://10.0.0.1:8501");
+    }
+
+    #[test]
+    fn a_token_is_never_sent_in_clear_to_another_machine() {
+        for text in ["10.0.0.1:8500", "http://server.example:8500", "http://127.0.0.1.example:8500"] {
+            assert_eq!(normalised(text, false).expect_err("it is refused").exit_code(), 2, "{text}");
+        }
+        for text in ["unix:///run/a.sock", "", "http://", "http://127.0.0.1:8500/v1", "http://a@127.0.0.1:8500"] {
+            assert!(normalised(text, false).is_err(), "{text}");
+        }
+        for text in
+            ["http://user:hunter2@127.0.0.1:8500", "user:hunter2@127.0.0.1:8500", "http://user:hunter2/@127.0.0.1:8500"]
+        {
+            let refused = normalised(text, false).expect_err("it is refused").report();
+            assert!(!refused.contains("hunter2") && refused.contains("...@127.0.0.1:8500"), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! `carrack intention apply`: config entries in files, in HCL as people write them for Consul, or in JSON.
+
+use std::path::{Path, PathBuf};
+
+use carrack_authority::{
+    acl::{
+        hcl,
+        hcl::{Item, Text},
+    },
+    redacted::Given,
+};
+use serde_json::{Map, Value, json};
+
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    files,
+    namespace::scope::Spelling,
+    output::{Format, Output, visible},
+};
+
+const ROUTE: &str = "/v1/config";
+/// The kind of an entry that does not say it.
+const KIND: &str = "service-intentions";
+/// The fields that hold lists: a single block of such a name is a list of one.
+const LISTS: [&str; 4] = ["sources", "permissions", "header", "methods"];
+
+/// Writes each entry of these files; nothing is written before all of them were read.
+pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let read = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
+    let entries: Vec<Value> = read.into_iter().flatten().collect();
+    let mut written = Vec::new();
+    for entry in entries {
+        client.write(ROUTE, &entry).await?;
+        let name = field(&entry, "name").and_then(Value::as_str).unwrap_or_default().to_owned();
+        if output.format() == Format::Table {
+            let namespace = field(&entry, "namespace").and_then(Value::as_str).filter(|text| !text.is_empty());
+            let shown = match namespace {
+                Some(namespace) if !name.contains('/') => Spelling::for_user(client).await.format_in(namespace, &name),
+                Some(_) | None => name.clone(),
+            };
+            output.line(&format!("The intentions of {} are those of the file.", visible(&shown)))?;
+        }
+        written.push(name);
+    }
+    match output.format() {
+        Format::Json => output.json(&json!({ "Applied": written })),
+        Format::Table => Ok(()),
+    }
+}
+
+/// The entries of one file.
+fn read(path: &Path) -> Result<Vec<Value>, CliError> {
+    let text = files::text(path)?;
+    let unreadable = |reason: String| {
+        CliError::usage(
+            format!("the config entry in {} cannot be read: {reason}", path.display()),
+            "write it as `consul config write` takes it: Name, and Sources with Name and Action",
+        )
+    };
+    let entries = match text.trim_start().chars().next() {
+        Some('[' | '{') => serde_json::from_str(&text).map_err(|error| unreadable(error.to_string()))?,
+        Some(_) => {
+            let items = hcl::parse(&text).map_err(|error| unreadable(error.to_string()))?;
+            object(items).map_err(unreadable)?
+        }
+        None => return Err(unreadable("the file is empty".into())),
+    };
+    let mut entries = match entries {
+        Value::Array(entries) => entries,
+        entry => vec![entry],
+    };
+    for entry in &mut entries {
+        if field(entry, "kind").is_none() {
+            let entry = entry.as_object_mut().ok_or_else(|| unreadable("an entry is an object".into()))?;
+            entry.insert("Kind".into(), KIND.into());
+        }
+    }
+    Ok(entries)
+}
+
+fn field<'a>(entry: &'a Value, name: &str) -> Option<&'a Value> {
+    entry.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+/// Items as JSON. A name that is there twice is a list of both.
+pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
+    let mut read = Map::new();
+    for Item { keys, value } in items {
+        let [Text { text: name, line }] = keys.as_slice() else {
+            let line = keys.first().map_or(1, |key| key.line);
+            return Err(format!("line {line}: a block has no label here"));
+        };
+        let value = json_of(value)?;
+        let is_list = LISTS.iter().any(|list| name.eq_ignore_ascii_case(list));
+        match read.get_mut(name) {
+            None if is_list && !value.is_array() => drop(read.insert(name.clone(), json!([value]))),
+            None => drop(read.insert(name.clone(), value)),
+            Some(Value::Array(values)) if is_list => values.push(value),
+            Some(_) => return Err(format!("line {line}: `{}` is there twice", Given::new(name))),
+        }
+    }
+    Ok(Value::Object(read))
+}
+
+fn json_of(value: hcl::Value) -> Result<Value, String> {
+    match value {
+        hcl::Value::Text(Text { text, .. }) => Ok(Value::String(text)),
+        hcl::Value::Word(Text { text, line }) => {
+            serde_json::from_str(&text).map_err(|_| format!("line {line}: `{}` needs quotes", Given::new(&text)))
+        }
+        hcl::Value::List(values) => values.into_iter().map(json_of).collect(),
+        hcl::Value::Object(items) => object(items),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(text: &str) -> Result<Value, String> {
+        object(hcl::parse(text).map_err(|error| error.to_string())?)
+    }
+
+    #[test]
+    fn entries_are_read_as_people_write_them_for_consul() {
+        let expected = json!({
+            "Kind": "service-intentions",
+            "Name": "db",
+            "Sources": [
+                { "Name": "web", "Action": "allow", "Precedence": 9 },
+                { "Name": "api", "Permissions": [{
+                    "Action": "deny",
+                    "HTTP": { "PathPrefix": "/admin", "Header": [{ "Name": "x-debug", "Present": true }] },
+                }] },
+            ],
+        });
+        let listed = r#"
+            Kind = "service-intentions"
+            Name = "db"   # the database
+            Sources = [
+              { Name = "web", Action = "allow", Precedence = 9 },
+              {
+                Name = "api"
+                Permissions = [
+                  {
+                    Action = "deny"
+                    HTTP {
+                      PathPrefix = "/admin"
+                      Header = [{ Name = "x-debug", Present = true }]
+                    }
+                  }
+                ]
+              }
+            ]
+        "#;
+        let blocks = r#"
+            Kind = "service-intentions"
+            Name = "db"
+            Sources { Name = "web" Action = "allow" Precedence = 9 }
+            Sources {
+              Name = "api"
+              Permissions { Action = "deny" HTTP { PathPrefix = "/admin" Header { Name = "x-debug" Present = true } } }
+            }
+        "#;
+        for text in [listed, blocks] {
+            assert_eq!(entry(text), Ok(expected.clone()));
+        }
+    }
+
+    #[test]
+    fn what_is_not_meant_is_named_with_its_line() {
+        for (text, words) in [
+            ("Name = db", "line 1: `db` needs quotes"),
+            ("Name = \"a\"\nName = \"b\"", "line 2: `Name` is there twice"),
+            ("Sources \"web\" { Action = \"allow\" }", "line 1: a block has no label here"),
+            ("Name =", "line 1: expected"),
+        ] {
+            let error = entry(text).unwrap_err();
+            assert!(error.contains(words), "{text}: {error}");
+        }
+    }
+}

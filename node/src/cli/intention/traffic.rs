@@ -1,0 +1,145 @@
+//! `carrack edges` and `carrack intention suggest`: who talks to whom, and the intentions that this needs.
+
+use clap::Args;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::cli::{
+    api::segment,
+    client::Client,
+    error::CliError,
+    namespace::scope::{ServiceArg, Spelling, is_listed},
+    output::{Format, Output, visible},
+};
+
+const ROUTE: &str = "/v1/carrack/edges";
+
+/// Which pairs are listed.
+#[derive(Clone, Debug, Args)]
+pub struct EdgesArgs {
+    /// Those of this service alone, whichever end it is
+    #[arg(value_name = "SERVICE")]
+    pub service: Option<ServiceArg>,
+    /// Those alone that were denied last
+    #[arg(long)]
+    pub denied: bool,
+}
+
+/// What becomes of the suggestions.
+#[derive(Clone, Debug, Args)]
+pub struct SuggestArgs {
+    /// Create the intentions, and not only print how
+    #[arg(long)]
+    pub write: bool,
+    /// Suggest them also for clients that are denied now, because nothing is about them
+    #[arg(long)]
+    pub denied: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Edge {
+    source: String,
+    destination: String,
+    #[serde(default)]
+    allowed: u64,
+    #[serde(default)]
+    denied: u64,
+    #[serde(default)]
+    last_allowed: bool,
+    #[serde(default)]
+    last_decider: String,
+    #[serde(default)]
+    last_seen: String,
+    #[serde(default)]
+    allowed_now: bool,
+    #[serde(default)]
+    by_default: bool,
+}
+
+async fn read(client: &Client) -> Result<(Value, Vec<Edge>), CliError> {
+    let answer = client.read(ROUTE, &[]).await?;
+    let edges = client.typed(ROUTE, &answer)?;
+    Ok((answer, edges))
+}
+
+impl EdgesArgs {
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let service = match &self.service {
+            Some(service) => Some(service.resolve(client).await?),
+            None => None,
+        };
+        let has = |edge: &Edge| {
+            let is_end = match &service {
+                // Sources are told apart by letter case, destinations are not.
+                Some(service) => {
+                    edge.source == service.as_str() || edge.destination.eq_ignore_ascii_case(service.as_str())
+                }
+                None => is_listed(&edge.source, client) || is_listed(&edge.destination, client),
+            };
+            is_end && !(self.denied && edge.last_allowed)
+        };
+        // A qualified service may be outside the named namespace, which the server would filter out.
+        let (answer, edges) = read(&if service.is_some() { client.unscoped() } else { client.clone() }).await?;
+        if output.format() == Format::Json {
+            let rows = answer.as_array().into_iter().flatten().zip(&edges);
+            return output.json(&rows.filter(|(_, edge)| has(edge)).map(|(row, _)| row.clone()).collect::<Value>());
+        }
+        let spelling = Spelling::for_user(client).await;
+        let rows = edges.into_iter().filter(|edge| has(edge)).map(|edge| {
+            let (allowed, denied) = (edge.allowed.to_string(), edge.denied.to_string());
+            [
+                spelling.format(&edge.source),
+                spelling.format(&edge.destination),
+                allowed,
+                denied,
+                edge.last_seen,
+                edge.last_decider,
+            ]
+        });
+        output.table(["Source", "Destination", "Allowed", "Denied", "Last seen", "Decided by"], rows)
+    }
+}
+
+impl SuggestArgs {
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let (_, edges) = read(client).await?;
+        let is_needed =
+            |edge: &&Edge| edge.by_default && (edge.allowed_now || self.denied) && is_listed(&edge.destination, client);
+        let needed: Vec<&Edge> = edges.iter().filter(is_needed).collect();
+        if self.write {
+            for edge in &needed {
+                // Else the server would take them to be of the namespace that was named, or of the token's.
+                let [source, destination] =
+                    [&edge.source, &edge.destination].map(|end| segment(&Spelling::Qualified.format(end)));
+                let route = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
+                client.write(&route, &json!({ "Action": "allow", "Description": "suggested by traffic" })).await?;
+            }
+        }
+        if output.format() == Format::Json {
+            let pair =
+                |edge: &&Edge| json!({ "Source": edge.source, "Destination": edge.destination, "Action": "allow" });
+            return output.json(&needed.iter().map(pair).collect::<Value>());
+        }
+        if edges.is_empty() {
+            return output.line(
+                "No client has been seen yet. One appears within half a minute after an agent has decided on its connection.",
+            );
+        }
+        if needed.is_empty() {
+            return output.line("Every client that was seen has an intention, or is denied by default.");
+        }
+        // A suggested command does not repeat --namespace, so it must not depend on that flag.
+        let spelling =
+            if client.listed_namespace().is_some() { Spelling::Qualified } else { Spelling::for_user(client).await };
+        for edge in &needed {
+            let [source, destination] = [&edge.source, &edge.destination].map(|end| visible(&spelling.format(end)));
+            output.line(&if self.write {
+                format!("The intention {source} => {destination} is created.")
+            } else {
+                format!("carrack intention create --allow {source} {destination}")
+            })?;
+        }
+        Ok(())
+    }
+}

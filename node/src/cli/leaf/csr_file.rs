@@ -1,0 +1,89 @@
+//! The request in a file for `carrack sign`, and what it asks for that its leaf does not have.
+
+use carrack_authority::x509::pem::{CERTIFICATE_REQUEST, PEM_BYTES_MAX, decode_one, same_as};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use x509_parser::{
+    certification_request::X509CertificationRequest,
+    extensions::{KeyUsage, ParsedExtension},
+    prelude::{FromDer, X509Certificate},
+};
+
+/// The request in a file. Nothing else of it is sent: many tools write the private key beside the request.
+pub(crate) fn request_in(text: &str) -> Result<String, &'static str> {
+    let is_boundary = |line: &str, which: &str| {
+        let label = line.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
+        let label = label.strip_prefix("-----").and_then(|label| label.strip_suffix("-----"));
+        let label = label.and_then(|label| label.strip_prefix(which));
+        label.is_some_and(|label| same_as(label, CERTIFICATE_REQUEST))
+    };
+    let (mut found, mut block) = (None, String::new());
+    for line in text.lines() {
+        if block.is_empty() && !is_boundary(line, "BEGIN ") {
+            continue;
+        }
+        block.push_str(line.trim_start_matches('\u{feff}').trim());
+        block.push('\n');
+        if is_boundary(line, "END ") {
+            let block = std::mem::take(&mut block);
+            if found.get_or_insert_with(|| block.clone()) != &block {
+                return Err("it holds several requests, and one is signed at a time: give each a file of its own");
+            }
+        }
+    }
+    found.ok_or("it holds no block CERTIFICATE REQUEST in PEM, with BEGIN and END on lines of their own")
+}
+
+/// The key usages that a request asks for and its leaf does not have. Everything else is given as it is asked for, or refused.
+pub(crate) fn left_out(request: &str, leaf: &str) -> Vec<String> {
+    let names = |usage: &KeyUsage| usage.to_string().split(", ").map(str::to_owned).collect::<Vec<_>>();
+    let asked = || {
+        let der = decode_one(request, CERTIFICATE_REQUEST, PEM_BYTES_MAX).ok()?;
+        let (_, request) = X509CertificationRequest::from_der(der.as_bytes()).ok()?;
+        request.requested_extensions()?.find_map(|extension| match extension {
+            ParsedExtension::KeyUsage(usage) => Some(names(usage)),
+            _ => None,
+        })
+    };
+    let given = || {
+        let der = CertificateDer::from_pem_slice(leaf.as_bytes()).ok()?;
+        let (_, leaf) = X509Certificate::from_der(&der).ok()?;
+        leaf.key_usage().ok()?.map(|usage| names(usage.value))
+    };
+    let given = given().unwrap_or_default();
+    asked().into_iter().flatten().filter(|usage| !usage.is_empty() && !given.contains(usage)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, KeyUsagePurpose};
+
+    use super::*;
+
+    fn params(usages: &[KeyUsagePurpose]) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.key_usages = usages.to_vec();
+        params
+    }
+
+    #[test]
+    fn what_a_leaf_does_not_have_is_named() {
+        let key = KeyPair::generate().expect("a key");
+        let asked = params(&[KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::ContentCommitment]);
+        let request = asked.serialize_request(&key).and_then(|request| request.pem()).expect("a request");
+        let leaf = |usages| params(usages).self_signed(&key).expect("a certificate").pem();
+        assert_eq!(left_out(&request, &leaf(&[KeyUsagePurpose::DigitalSignature])), ["Non Repudiation"]);
+        assert_eq!(left_out(&request, &leaf(&asked.key_usages)), [""; 0]);
+        assert_eq!(left_out("none", "none"), [""; 0]);
+    }
+
+    #[test]
+    fn one_request_is_taken_from_a_file_and_nothing_beside_it() {
+        let block =
+            |body: &str| format!("-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n");
+        let text = format!("-----BEGIN PRIVATE KEY-----\nkey\n-----END PRIVATE KEY-----\n  {}", block("a"));
+        assert_eq!(request_in(&text), Ok(block("a")));
+        assert_eq!(request_in(&block("a").repeat(2)), Ok(block("a")), "the same twice");
+        assert!(request_in(&format!("{text}{}", block("b"))).is_err_and(|why| why.contains("several requests")));
+        assert!(request_in("").is_err_and(|why| why.contains("no block")));
+    }
+}

@@ -1,0 +1,278 @@
+//! `carrack leaf list|revoke|revoked`: the leaves that a datacenter has issued, and those that are refused everywhere.
+
+use carrack_authority::{acl::AccessorId, issuance::Grant, spiffe::SpiffeId};
+use clap::{ArgGroup, Args};
+use serde::Deserialize;
+use serde_json::json;
+use uuid::Uuid;
+
+use crate::cli::{
+    api::IssuanceRecord,
+    ca::confirmation::{Change, Confirmation},
+    client::Client,
+    error::CliError,
+    issuance,
+    namespace::scope::{ServiceArg, is_identity_listed, outside_namespace},
+    output::{Format, Output, or_dash, visible},
+};
+
+const LEAVES: &str = "/v1/carrack/leaves";
+const REVOCATION: &str = "/v1/carrack/revocation";
+const REVOCATIONS: &str = "/v1/carrack/revocations";
+/// The most leaves that one command revokes: a tenth of what the servers keep.
+const REVOKED_AT_ONCE_MAX: usize = 10_000;
+
+/// Which leaves.
+#[derive(Clone, Debug, Args)]
+pub struct LeafListArgs {
+    /// Of this service
+    #[arg(long, value_name = "NAME")]
+    pub service: Option<ServiceArg>,
+    /// By the right of this token, by its public id
+    #[arg(long, value_name = "ID")]
+    pub token: Option<String>,
+    /// Signed by this issuer, by its key id
+    #[arg(long, value_name = "ID")]
+    pub issuer: Option<String>,
+    /// Under this root, by its key id
+    #[arg(long, value_name = "ID")]
+    pub root: Option<String>,
+    /// Of this datacenter; default: the server's
+    #[arg(long, value_name = "NAME")]
+    pub datacenter: Option<String>,
+}
+
+/// Which leaf or leaves, and why.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("revoked").required(true).args(["serial", "serial_number", "spiffe_id", "accessor"])))]
+pub struct LeafRevokeArgs {
+    /// Serial number of the leaf
+    #[arg(value_name = "SERIAL")]
+    pub serial: Option<String>,
+    /// The same
+    #[arg(long = "serial", value_name = "SERIAL")]
+    pub serial_number: Option<String>,
+    /// In its place: all unexpired leaves with this SPIFFE id that the server's datacenter has issued
+    #[arg(long, value_name = "ID", conflicts_with = "until")]
+    pub spiffe_id: Option<SpiffeId>,
+    /// In its place: all that it has issued by the right of this token, by its public id
+    #[arg(long, value_name = "ACCESSOR", conflicts_with = "until")]
+    pub accessor: Option<Uuid>,
+    /// Why, for people
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    pub reason: String,
+    /// When the leaf ends (RFC 3339); needed where this datacenter has not issued it
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Leaves {
+    leaves: Vec<Leaf>,
+    is_cut: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Leaf {
+    serial_number: String,
+    identity: String,
+    grant: String,
+    holder: String,
+    root: Option<String>,
+    not_after: String,
+    superseded: bool,
+    revoked: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Revoked {
+    serial_number: String,
+    until: String,
+    reason: String,
+    revoked_at: String,
+}
+
+/// Prints the unexpired leaves, the newest first.
+pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let service = match &wanted.service {
+        Some(service) => Some(service.resolve(client).await?.to_string()),
+        None => None,
+    };
+    let namespace = client.listed_namespace().filter(|_| service.is_none()).map(|namespace| namespace.to_string());
+    let query = [
+        ("service", &service),
+        ("namespace", &namespace),
+        ("accessor", &wanted.token),
+        ("issuer", &wanted.issuer),
+        ("root", &wanted.root),
+        ("dc", &wanted.datacenter),
+    ];
+    let query: Vec<(&str, String)> =
+        query.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
+    // The query selects the service or the namespace. A qualified service may be outside the named namespace.
+    let answer = client.unscoped().read(LEAVES, &query).await?;
+    if output.format() == Format::Json {
+        return output.json(&answer["Leaves"]);
+    }
+    let found: Leaves = client.typed(LEAVES, &answer)?;
+    let rows = found.leaves.into_iter().map(|leaf| {
+        let standing = match (leaf.revoked, leaf.superseded) {
+            (true, _) => "revoked",
+            (false, true) => "superseded",
+            (false, false) => "current",
+        };
+        [
+            leaf.serial_number,
+            leaf.identity,
+            leaf.grant,
+            leaf.holder,
+            or_dash(leaf.root),
+            leaf.not_after,
+            standing.into(),
+        ]
+    });
+    output.table(["Serial", "Identity", "By", "Held by", "Root", "Valid until", "Standing"], rows)?;
+    match found.is_cut {
+        true => output.line("\nThere are more: narrow it down with --service, --token, --issuer or --root."),
+        false => Ok(()),
+    }
+}
+
+/// Revokes what the arguments name.
+pub(crate) async fn revoke(
+    arguments: &LeafRevokeArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    // Revocations and the issuance log belong to no namespace, so the namespace is checked here and not sent.
+    let client = &client.unscoped();
+    match (arguments.serial.as_ref().or(arguments.serial_number.as_ref()), &arguments.spiffe_id, &arguments.accessor) {
+        (Some(serial), ..) => revoke_one(serial, arguments, client, output).await,
+        (None, Some(id), _) => {
+            let id = id.to_string();
+            if !is_identity_listed(&id, client) {
+                return Err(outside_namespace(&id, client));
+            }
+            revoke_all(|record| record.identity == id, arguments, client, output).await
+        }
+        (None, None, accessor) => {
+            let grant = Grant::Token(AccessorId(accessor.unwrap_or_default())).to_string();
+            let fits = |record: &IssuanceRecord| record.grant == grant && is_identity_listed(&record.identity, client);
+            if let Some(namespace) = client.listed_namespace() {
+                output.note(&format!("only certificates in the namespace `{namespace}` are revoked"));
+            }
+            revoke_all(fits, arguments, client, output).await
+        }
+    }
+}
+
+/// Revokes a leaf: its end is looked up where it was issued.
+async fn revoke_one(
+    serial: &str,
+    arguments: &LeafRevokeArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let leaf = if arguments.until.is_none() || client.listed_namespace().is_some() {
+        let answer = client.read(LEAVES, &[("serial", serial.to_owned())]).await?;
+        client.typed::<Leaves>(LEAVES, &answer)?.leaves.into_iter().next()
+    } else {
+        None
+    };
+    match (&leaf, client.selection().non_default()) {
+        (Some(leaf), _) if !is_identity_listed(&leaf.identity, client) => {
+            return Err(outside_namespace(&format!("the certificate of {}", visible(&leaf.identity)), client));
+        }
+        (None, Some(namespace)) => {
+            return Err(CliError::usage(
+                format!(
+                    "cannot verify that the certificate is in the namespace `{namespace}`: this datacenter has no record of it"
+                ),
+                "run the command in the datacenter that issued it, or pass --namespace '*' to skip the check",
+            ));
+        }
+        (Some(_), _) | (None, None) => {}
+    }
+    let until = arguments.until.clone().or_else(|| leaf.map(|leaf| leaf.not_after));
+    write_revocation(serial, until.as_deref(), &arguments.reason, client).await?;
+    let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
+    if output.format() == Format::Json {
+        return output.json(&confirmation.added_to(json!({ "Revoked": serial })));
+    }
+    let serial = visible(serial);
+    output.line(&format!("The leaf {serial} is revoked: `authorize` refuses it {}.", confirmation.scope()))?;
+    confirmation.print(output)?;
+    output.line(
+        "Verifiers that do not ask `authorize` trust it until it expires. Who keeps it fresh replaces it within a minute, unless you delete its token.",
+    )
+}
+
+async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, client: &Client) -> Result<(), CliError> {
+    let mut body = json!({ "SerialNumber": serial, "Reason": reason });
+    if let Some(until) = until {
+        body["NotAfter"] = json!(until);
+    }
+    client.write(REVOCATION, &body).await.map(drop)
+}
+
+/// Revokes all unexpired leaves whose records fit. Those that are revoked are listed also when one of them fails.
+async fn revoke_all(
+    fits: impl Fn(&IssuanceRecord) -> bool,
+    arguments: &LeafRevokeArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let found = issuance::find(fits, REVOKED_AT_ONCE_MAX, client).await?;
+    if found.is_empty() {
+        let within = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
+        return Err(CliError::usage(
+            format!("no unexpired leaf of that identity or token is in this datacenter's issuance log{within}"),
+            "`carrack leaf list` shows what there is; ask the datacenter that issued it",
+        ));
+    }
+    let (mut revoked, mut outcome) = (Vec::new(), Ok(()));
+    for record in &found {
+        outcome = write_revocation(&record.serial, Some(&record.not_after), &arguments.reason, client).await;
+        if outcome.is_err() {
+            break;
+        }
+        revoked.push(record);
+    }
+    let change = Change::LeafRevocation;
+    let confirmation =
+        if revoked.is_empty() { Confirmation::local(change) } else { Confirmation::wait(change, client).await };
+    if output.format() == Format::Json {
+        let entry = |record: &&IssuanceRecord| json!({ "SerialNumber": record.serial, "Identity": record.identity, "NotAfter": record.not_after });
+        output.json(&confirmation.added_to(json!({ "Revoked": revoked.iter().map(entry).collect::<Vec<_>>() })))?;
+        return outcome;
+    }
+    let row = |record: &&IssuanceRecord| [record.serial.clone(), record.identity.clone(), record.not_after.clone()];
+    output.table(["Revoked", "Identity", "Valid until"], revoked.iter().map(row))?;
+    confirmation.print(output)?;
+    if found.len() == REVOKED_AT_ONCE_MAX && outcome.is_ok() {
+        let text = format!(
+            "{REVOKED_AT_ONCE_MAX} leaves are revoked, and there may be more: where so many are to go, revoke their issuers with `carrack ca \
+             revoke --issuer`"
+        );
+        return Err(CliError::NotYet { text });
+    }
+    output.line(
+        "\nAgents and `leaf get --renew` replace theirs within a minute. Whoever has the token gets new ones: delete it, unless they are to go \
+         on. Whoever verifies certificates without asking trusts these until they end.",
+    )?;
+    outcome
+}
+
+/// Prints what is revoked.
+pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let answer = client.read(REVOCATIONS, &[]).await?;
+    if output.format() == Format::Json {
+        return output.json(&answer);
+    }
+    let revoked: Vec<Revoked> = client.typed(REVOCATIONS, &answer)?;
+    let rows = revoked.into_iter().map(|it| [it.serial_number, it.revoked_at, it.until, it.reason]);
+    output.table(["Serial", "Revoked", "Ends", "Reason"], rows)
+}

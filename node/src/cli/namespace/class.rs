@@ -1,0 +1,204 @@
+//! How each command treats `--namespace`. The `match` below has no wildcard arm, so a new command does not compile until it is classified.
+
+use std::collections::BTreeMap;
+
+use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
+
+use super::NamespaceCommand;
+use crate::cli::{
+    Command, acl,
+    acl::{
+        AclCommand, PolicyCommand,
+        binding_rule::{MethodCommand, RuleCommand},
+        role::RoleCommand,
+    },
+    agent::AgentCommand,
+    bundle::BundleCommand,
+    ca::CaCommand,
+    client::connection::{ConnectionArgs, namespace_variable},
+    clock::ClockCommand,
+    config::ConfigCommand,
+    error::CliError,
+    federation::FederationCommand,
+    intention::IntentionCommand,
+    issuance::IssuanceCommand,
+    jwt::JwtCommand,
+    leaf::LeafCommand,
+    members::MembersCommand,
+    output::Output,
+    proxy::envoy::EnvoyCommand,
+    service::ServiceCommand,
+    token::TokenCommand,
+    upgrade::UpgradeCommand,
+};
+
+/// The relation between a command and namespaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NamespaceClass {
+    /// The command honors the namespace from the flag or the environment.
+    Scoped,
+    /// The result is the same in every namespace, or an argument or the token determines the namespace.
+    Shared,
+    /// The command changes something that belongs to no namespace.
+    DatacenterWide,
+}
+
+use NamespaceClass::{DatacenterWide, Scoped, Shared};
+
+impl NamespaceClass {
+    pub(crate) fn of(command: &Command) -> Self {
+        match command {
+            Command::Dev(_) | Command::Server(_) => DatacenterWide,
+            Command::Agent(arguments) => match &arguments.command {
+                Some(AgentCommand::Cache) => Scoped,
+                Some(AgentCommand::List) => Shared,
+                Some(AgentCommand::Remove { .. }) | None => DatacenterWide,
+            },
+            Command::Members(MembersCommand::Remove { .. })
+            | Command::Token(TokenCommand::Join { .. } | TokenCommand::Agent { .. } | TokenCommand::Delete { .. })
+            | Command::Upgrade(UpgradeCommand::Finish)
+            | Command::Clock(ClockCommand::SetBack)
+            | Command::Federation(FederationCommand::Token { .. } | FederationCommand::Remove { .. })
+            | Command::Jwt(JwtCommand::Revoke { .. })
+            | Command::Bundle(BundleCommand::Set { .. } | BundleCommand::Federate(_) | BundleCommand::Delete { .. }) => {
+                DatacenterWide
+            }
+            Command::Status { .. }
+            | Command::Members(MembersCommand::List)
+            | Command::Token(TokenCommand::List)
+            | Command::Upgrade(UpgradeCommand::Status)
+            | Command::Clock(ClockCommand::Status)
+            | Command::Federation(FederationCommand::List | FederationCommand::Show { .. })
+            // A revocation records a serial number and no identity.
+            | Command::Leaf(LeafCommand::Revoked)
+            | Command::Jwt(JwtCommand::Keys)
+            | Command::Bundle(BundleCommand::Show { .. } | BundleCommand::List)
+            | Command::Namespace(
+                NamespaceCommand::Create { .. }
+                | NamespaceCommand::Read { .. }
+                | NamespaceCommand::Update { .. }
+                | NamespaceCommand::List
+                | NamespaceCommand::Delete { .. },
+            )
+            | Command::Logout
+            | Command::Config(ConfigCommand::Validate(_) | ConfigCommand::Show(_)) => Shared,
+            Command::Leaf(LeafCommand::Get(_) | LeafCommand::List(_) | LeafCommand::Revoke(_))
+            | Command::Service(ServiceCommand::Names(_))
+            | Command::Jwt(JwtCommand::Get(_))
+            | Command::Sign(_)
+            | Command::Login(_)
+            | Command::Intention(
+                IntentionCommand::Create(_)
+                | IntentionCommand::Check(_)
+                | IntentionCommand::Match { .. }
+                | IntentionCommand::List
+                | IntentionCommand::Delete(_)
+                | IntentionCommand::Apply { .. }
+                | IntentionCommand::Explain(_)
+                | IntentionCommand::Suggest(_),
+            )
+            | Command::Edges(_)
+            | Command::Proxy(_)
+            | Command::Envoy(EnvoyCommand::Bootstrap(_))
+            | Command::Issuance(IssuanceCommand::Export(_)) => Scoped,
+            Command::Ca(command) => Self::of_ca(command),
+            Command::Acl(command) => Self::of_acl(command),
+        }
+    }
+
+    fn of_ca(command: &CaCommand) -> Self {
+        match command {
+            CaCommand::Status { probes, .. } if !probes.is_empty() => Scoped,
+            CaCommand::Config { changes, plan, .. } if changes.is_empty() || *plan => Shared,
+            CaCommand::Roots { .. }
+            | CaCommand::Export { .. }
+            | CaCommand::Inspect { .. }
+            | CaCommand::Status { .. }
+            | CaCommand::Revoked => Shared,
+            CaCommand::Config { .. }
+            | CaCommand::Csr(_)
+            | CaCommand::Import(_)
+            | CaCommand::Halt
+            | CaCommand::Unhalt
+            | CaCommand::Rotate(_)
+            | CaCommand::Pause
+            | CaCommand::Resume { .. }
+            | CaCommand::Rollback { .. }
+            | CaCommand::Taint { .. }
+            | CaCommand::Schedule { .. }
+            | CaCommand::Revoke { .. } => DatacenterWide,
+        }
+    }
+
+    const fn of_acl(command: &AclCommand) -> Self {
+        match command {
+            AclCommand::Bootstrap { .. }
+            | AclCommand::AuthMethod(
+                MethodCommand::Create { .. } | MethodCommand::Update { .. } | MethodCommand::Delete { .. },
+            ) => DatacenterWide,
+            AclCommand::AuthMethod(MethodCommand::Read { .. } | MethodCommand::List)
+            | AclCommand::BindingRule(RuleCommand::Test(_)) => Shared,
+            AclCommand::Token(
+                acl::TokenCommand::Create(_)
+                | acl::TokenCommand::Read { .. }
+                | acl::TokenCommand::Update { .. }
+                | acl::TokenCommand::Clone { .. }
+                | acl::TokenCommand::List { .. }
+                | acl::TokenCommand::Delete { .. },
+            )
+            | AclCommand::Policy(
+                PolicyCommand::Create(_)
+                | PolicyCommand::Read { .. }
+                | PolicyCommand::Update { .. }
+                | PolicyCommand::List
+                | PolicyCommand::Delete { .. },
+            )
+            | AclCommand::Role(
+                RoleCommand::Create { .. }
+                | RoleCommand::Read { .. }
+                | RoleCommand::Update { .. }
+                | RoleCommand::List
+                | RoleCommand::Delete { .. },
+            )
+            | AclCommand::BindingRule(
+                RuleCommand::Create { .. }
+                | RuleCommand::Update { .. }
+                | RuleCommand::List
+                | RuleCommand::Delete { .. },
+            ) => Scoped,
+        }
+    }
+
+    /// Refuses a namespace that the command cannot honor, or prints a note that it has no effect.
+    ///
+    /// The messages omit the value, because it has not been validated and may be a misplaced secret.
+    pub(crate) fn check(
+        self,
+        connection: &ConnectionArgs,
+        environment: &BTreeMap<String, String>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
+        let is_restrictive = |name: &str| name != "*" && !name.eq_ignore_ascii_case(DEFAULT_NAMESPACE);
+        match (self, connection.namespace.as_deref()) {
+            // An invalid name gets an error later, which needs no note.
+            (Shared, Some(flag))
+                if is_restrictive(flag) && Name::parse_namespace(&flag.to_ascii_lowercase()).is_ok() =>
+            {
+                output.note("--namespace has no effect on this command");
+            }
+            (DatacenterWide, Some(flag)) if is_restrictive(flag) => {
+                return Err(CliError::usage(
+                    "--namespace cannot be used with this command: it acts on the whole datacenter, not on one namespace",
+                    "remove --namespace to run the command for the whole datacenter",
+                ));
+            }
+            (DatacenterWide, None) => {
+                if let Some((variable, _)) = namespace_variable(environment).filter(|(_, name)| is_restrictive(name)) {
+                    output.note(&format!("{variable} has no effect on this command: it acts on the whole datacenter"));
+                }
+            }
+            (Scoped | Shared | DatacenterWide, _) => {}
+        }
+        Ok(())
+    }
+}

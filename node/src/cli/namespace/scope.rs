@@ -1,0 +1,194 @@
+//! Service names on the command line: how a typed name is resolved to a namespace, and how a name is printed so that it can be typed back.
+//!
+//! Servers use the canonical form, in which a bare `web` always means `default/web`. On the command line a bare name belongs to the user's
+//! namespace: the one from `--namespace` or the environment, otherwise the token's. [`ServiceArg`] and `Spelling` convert between the two.
+
+use std::{fmt, str::FromStr};
+
+use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, SpiffeId, SpiffePath};
+
+use crate::cli::{client::Client, error::CliError};
+
+const OWN_TOKEN: &str = "/v1/acl/token/self";
+
+/// The namespace that `--namespace` or the environment selects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NamespaceSelection {
+    /// No namespace was named.
+    Unnamed,
+    /// `*`, which is valid only for lists.
+    All,
+    /// One namespace.
+    One(Name),
+}
+
+impl NamespaceSelection {
+    /// Converts the value of the flag or variable, which the caller has validated.
+    pub(crate) fn from_validated(text: Option<&str>) -> Self {
+        text.map_or(Self::Unnamed, |text| Name::parse_namespace(text).map_or(Self::All, Self::One))
+    }
+
+    /// The named namespace, for an operation that needs exactly one. `*` is a usage error.
+    pub(crate) fn single(&self) -> Result<Option<&Name>, CliError> {
+        match self {
+            Self::Unnamed => Ok(None),
+            Self::One(namespace) => Ok(Some(namespace)),
+            Self::All => Err(CliError::usage(
+                "`*` stands for all namespaces, which can only be listed",
+                "name the namespace that is meant with --namespace or CARRACK_NAMESPACE",
+            )),
+        }
+    }
+
+    /// The named namespace, unless it is `default` or `*`.
+    pub(crate) fn non_default(&self) -> Option<&Name> {
+        match self {
+            Self::One(namespace) if !namespace.is_default() => Some(namespace),
+            Self::One(_) | Self::Unnamed | Self::All => None,
+        }
+    }
+}
+
+/// A service name as the user typed it. [`Name`] alone cannot distinguish `default/web` from `web`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceArg {
+    name: Name,
+    is_qualified: bool,
+}
+
+impl FromStr for ServiceArg {
+    type Err = SpiffeError;
+
+    fn from_str(text: &str) -> Result<Self, SpiffeError> {
+        Ok(Self { name: Name::parse_service("service", text)?, is_qualified: text.contains('/') })
+    }
+}
+
+impl From<Name> for ServiceArg {
+    fn from(name: Name) -> Self {
+        Self { is_qualified: name.as_str().contains('/'), name }
+    }
+}
+
+impl fmt::Display for ServiceArg {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.namespace() {
+            Some(namespace) => write!(f, "{namespace}/{}", self.name.local()),
+            None => self.name.fmt(f),
+        }
+    }
+}
+
+impl ServiceArg {
+    /// The name before a namespace is applied. File names are derived from it.
+    pub(crate) const fn unresolved(&self) -> &Name {
+        &self.name
+    }
+
+    /// The namespace that the user typed as part of the name.
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        self.is_qualified.then(|| self.name.namespace())
+    }
+
+    /// The canonical name, for commands that have no token: without a named namespace, a bare name belongs to `default`.
+    pub(crate) fn resolve_in(&self, selection: &NamespaceSelection) -> Result<Name, CliError> {
+        if self.is_qualified {
+            return Ok(self.name.clone());
+        }
+        Ok(selection.single()?.map_or_else(|| self.name.clone(), |namespace| self.name.within(namespace)))
+    }
+
+    /// The canonical name: a bare name belongs to the named namespace, otherwise to the token's.
+    pub(crate) async fn resolve(&self, client: &Client) -> Result<Name, CliError> {
+        match client.selection() {
+            NamespaceSelection::Unnamed if !self.is_qualified => Ok(self.name.within(&token_namespace(client).await?)),
+            selection => self.resolve_in(&selection),
+        }
+    }
+}
+
+async fn token_namespace(client: &Client) -> Result<Name, CliError> {
+    if !client.has_token() {
+        return Ok(Name::default_namespace());
+    }
+    match client.read(OWN_TOKEN, &[]).await {
+        Ok(token) => {
+            let namespace = token["Namespace"].as_str().and_then(|name| Name::parse_namespace(name).ok());
+            Ok(namespace.unwrap_or_else(Name::default_namespace))
+        }
+        // An unknown token has no namespace. The command's own request reports that the token is invalid.
+        Err(CliError::Refused { status: 401 | 403 | 404, .. }) => Ok(Name::default_namespace()),
+        Err(error) => Err(error),
+    }
+}
+
+/// How services of the `default` namespace are printed for people. Other services always include their namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Spelling {
+    /// `web`, for users whose namespace is `default`.
+    #[default]
+    Bare,
+    /// `default/web`, which means the same service to every user.
+    Qualified,
+}
+
+impl Spelling {
+    /// The spelling for this user. Looks up the token if no namespace was named.
+    pub(crate) async fn for_user(client: &Client) -> Self {
+        let selection = client.selection();
+        if selection != NamespaceSelection::Unnamed {
+            return Self::for_selection(&selection);
+        }
+        match token_namespace(client).await {
+            Ok(namespace) if namespace.is_default() => Self::Bare,
+            // A qualified name is correct in every namespace, so a failed lookup does not need to fail the command.
+            Ok(_) | Err(_) => Self::Qualified,
+        }
+    }
+
+    /// The spelling without a token lookup, for commands that have no token or print only objects of the user's own namespace.
+    pub(crate) fn for_selection(selection: &NamespaceSelection) -> Self {
+        if *selection == NamespaceSelection::All || selection.non_default().is_some() {
+            Self::Qualified
+        } else {
+            Self::Bare
+        }
+    }
+
+    /// Formats a canonical service name or wildcard. A SPIFFE ID is returned unchanged.
+    pub(crate) fn format(self, service: &str) -> String {
+        if self == Self::Bare || service.contains('/') {
+            service.to_owned()
+        } else {
+            format!("{DEFAULT_NAMESPACE}/{service}")
+        }
+    }
+
+    /// Formats a name whose namespace is in a separate field. An empty namespace means `default`.
+    pub(crate) fn format_in(self, namespace: &str, name: &str) -> String {
+        if matches!(namespace, "" | DEFAULT_NAMESPACE) { self.format(name) } else { format!("{namespace}/{name}") }
+    }
+}
+
+/// Whether a canonical service name is in the named namespace. Without a named namespace, every service is.
+pub(crate) fn is_listed(service: &str, client: &Client) -> bool {
+    let own = service.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace);
+    client.listed_namespace().is_none_or(|namespace| namespace.as_str() == own)
+}
+
+/// Like [`is_listed`], for the identity in a certificate. Identities that are not services count as `default`.
+pub(crate) fn is_identity_listed(identity: &str, client: &Client) -> bool {
+    match identity.parse() {
+        Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => is_listed(service.as_str(), client),
+        Ok(_) | Err(_) => client.selection().non_default().is_none(),
+    }
+}
+
+/// The error for an object that was selected by ID and is outside the named namespace.
+pub(crate) fn outside_namespace(object: &str, client: &Client) -> CliError {
+    let namespace = client.listed_namespace().unwrap_or_else(Name::default_namespace);
+    CliError::usage(
+        format!("nothing was changed: {object} is not in the namespace `{namespace}`"),
+        "name its namespace with --namespace, or omit the flag and unset CARRACK_NAMESPACE and CONSUL_NAMESPACE",
+    )
+}

@@ -1,0 +1,372 @@
+//! `carrack envoy bootstrap`: a configuration with which Envoy is the proxy of a service, with secrets and decisions from the agent.
+
+mod clusters;
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
+use carrack_authority::spiffe::Name;
+use carrack_daemon::proxy::{Upstream, UpstreamTarget};
+use clap::{Args, Subcommand, ValueEnum};
+use serde_json::{Value, json};
+
+use self::clusters::{Endpoints, by_http_2, keepalive_socket_options};
+use super::mesh_args::PlaceArgs;
+use crate::cli::{
+    error::CliError,
+    namespace::scope::{NamespaceSelection, ServiceArg},
+    output::Output,
+};
+
+const AGENT: &str = "carrack_agent";
+const PROGRAM: &str = "local_program";
+/// The same for gRPC.
+const GRPC_PROGRAM: &str = "local_program_grpc";
+/// How long a stream may be silent: as long as a connection through Envoy's TCP proxy.
+const SILENT_FOR: &str = "3600s";
+/// How much client data Envoy buffers while it connects to the program. Beyond that it stops reading until the connection is up.
+const EARLY_DATA_BYTES_MAX: u32 = 64 * 1024;
+
+const CLIENT_FIRST_NOTE: &str = "Envoy connects to the program only after the client has sent data and an intention has allowed it. If the server \
+    speaks first, as in MySQL, SMTP, FTP or NATS, clients will hang; use `carrack proxy` for such a protocol";
+const SERVER_FIRST_RISK: &str = "--insecure-server-first lets a denied client read everything that the program sends, for as long as the client sends \
+    nothing. This includes any client with a certificate from a federated trust domain. `carrack proxy` supports such protocols without this risk";
+
+/// Envoy.
+#[derive(Clone, Debug, Subcommand)]
+pub enum EnvoyCommand {
+    /// Print a configuration for the proxy of a service: `envoy -c FILE` runs it as it is
+    Bootstrap(BootstrapArgs),
+}
+
+/// What is spoken with the program behind the proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Protocol {
+    /// HTTP, also gRPC and WebSockets: intentions about requests are decided, too
+    Http,
+    /// Any protocol in which the client speaks first; only connection-level intentions apply. If the server speaks first, use `carrack proxy`
+    Tcp,
+}
+
+/// The listener is open to the network, so nobody who names upstreams alone gets one.
+const LISTEN_HELP: &str = "Address at which other services reach this one, by mutual TLS [default: none with --upstream alone, else 0.0.0.0:8443]";
+const TO_HELP: &str = "The program behind it, which is reached in plain text [default: 127.0.0.1:8080]";
+
+/// The proxy's place.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("listen", |argument| argument.help(LISTEN_HELP)), mut_arg("to", |argument| argument.help(TO_HELP)))]
+pub struct BootstrapArgs {
+    /// Name of the service
+    #[arg(value_name = "SERVICE")]
+    pub service: ServiceArg,
+    /// Where the service is, and what it reaches.
+    #[command(flatten)]
+    pub place: PlaceArgs,
+    /// What the program speaks
+    #[arg(long, value_enum, default_value = "http")]
+    pub protocol: Protocol,
+    /// With --protocol tcp, connect to the program before authorization so that it can speak first. A denied client that stays silent can then read everything the program sends; prefer `carrack proxy`
+    #[arg(long)]
+    pub insecure_server_first: bool,
+    /// Address of Envoy's own administration
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:19000")]
+    pub admin: SocketAddr,
+}
+
+impl EnvoyCommand {
+    pub(crate) fn run(
+        &self,
+        selection: &NamespaceSelection,
+        environment: &BTreeMap<String, String>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
+        let Self::Bootstrap(arguments) = self;
+        let configuration = arguments.configuration(selection, environment)?;
+        arguments.place.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
+        if arguments.protocol == Protocol::Tcp && arguments.has_inbound_listener() {
+            output.note(if arguments.insecure_server_first { SERVER_FIRST_RISK } else { CLIENT_FIRST_NOTE });
+        }
+        output.json(&configuration)
+    }
+}
+
+fn extension(name: &str, kind: &str, mut settings: Value) -> Value {
+    settings["@type"] = format!("type.googleapis.com/{kind}").into();
+    json!({ "name": name, "typed_config": settings })
+}
+
+fn socket_address(address: SocketAddr) -> Value {
+    json!({ "socket_address": { "address": address.ip().to_string(), "port_value": address.port() } })
+}
+
+fn listener(name: &str, address: SocketAddr, filter_chain: &Value) -> Value {
+    json!({
+        "name": name,
+        "address": socket_address(address),
+        "socket_options": keepalive_socket_options(),
+        "filter_chains": [filter_chain],
+    })
+}
+
+/// What an upstream is called in Envoy's configuration and metrics: after its service, and where another one is called so, after its address too.
+fn name_of(upstream: &Upstream, all: &[Upstream]) -> String {
+    let name = |upstream: &Upstream| match &upstream.target {
+        UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
+        UpstreamTarget::Id(id) => {
+            format!("upstream_{}{}", id.trust_domain(), id.path()).replace('/', "_").replace('.', "-")
+        }
+    };
+    let own = name(upstream);
+    match all.iter().filter(|other| name(other) == own).count() {
+        // Envoy's metrics take a dot for the end of the name.
+        2.. => format!("{own}@{}", upstream.listen.to_string().replace('.', "-")),
+        _ => own,
+    }
+}
+
+fn asked_of_agent() -> Value {
+    json!({ "envoy_grpc": { "cluster_name": AGENT }, "timeout": "5s" })
+}
+
+fn secret(name: &str) -> Value {
+    // By default Envoy waits up to 30 s before it reconnects to a restarted agent, and misses updates for that long.
+    let retry_policy = json!({ "retry_back_off": { "base_interval": "0.25s", "max_interval": "2s" } });
+    let service = json!({ "envoy_grpc": { "cluster_name": AGENT, "retry_policy": retry_policy } });
+    let source = json!({ "api_type": "GRPC", "transport_api_version": "V3", "grpc_services": [service] });
+    json!({ "name": name, "sds_config": { "resource_api_version": "V3", "api_config_source": source } })
+}
+
+/// Accepts only `target`. The command runs offline and does not know its own trust domain, so the secret pins it: each of these secrets is a
+/// SPIFFE validator that holds exactly one trust domain.
+fn upstream_validation(target: &UpstreamTarget) -> Value {
+    let (matcher, roots) = match target {
+        UpstreamTarget::Service(service) => {
+            let (namespace, service) = (regex::escape(service.namespace()), regex::escape(service.local()));
+            let regex = format!("spiffe://[^/]+/ns/{namespace}/dc/[^/]+/svc/{service}");
+            (json!({ "safe_regex": { "regex": regex } }), ROOTS.to_owned())
+        }
+        UpstreamTarget::Id(id) => (json!({ "exact": id.as_str() }), format!("spiffe://{}", id.trust_domain())),
+    };
+    json!({
+        "default_validation_context": { "match_typed_subject_alt_names": [{ "san_type": "URI", "matcher": matcher }] },
+        "validation_context_sds_secret_config": secret(&roots),
+    })
+}
+
+/// Accepts every identity of our own and of federated trust domains, because `ext_authz` decides afterwards.
+fn inbound_validation() -> Value {
+    json!({ "default_validation_context": {}, "validation_context_sds_secret_config": secret(ROOTS_BY_DOMAIN) })
+}
+
+fn tls(own: &Name, validation: &Value) -> Value {
+    json!({
+        "tls_params": { "tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3" },
+        "tls_certificate_sds_secret_configs": [secret(own.as_str())],
+        "combined_validation_context": validation,
+    })
+}
+
+/// `connects_on_data`: delay the upstream connection until client data has passed the earlier filters.
+fn tcp_proxy(name: &str, cluster: &str, endpoints: &Endpoints<'_>, connects_on_data: bool) -> Value {
+    let mut settings = json!({ "stat_prefix": name, "cluster": cluster });
+    endpoints.add_connect_retries(&mut settings);
+    if connects_on_data {
+        settings["upstream_connect_mode"] = "ON_DOWNSTREAM_DATA".into();
+        settings["max_early_data_bytes"] = EARLY_DATA_BYTES_MAX.into();
+    }
+    extension("envoy.filters.network.tcp_proxy", "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy", settings)
+}
+
+impl BootstrapArgs {
+    const fn has_inbound_listener(&self) -> bool {
+        self.place.upstreams.is_empty() || self.place.listen.is_some() || self.place.to.is_some()
+    }
+
+    fn configuration(
+        &self,
+        selection: &NamespaceSelection,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<Value, CliError> {
+        if self.insecure_server_first && self.protocol != Protocol::Tcp {
+            let what = "--insecure-server-first applies only to TCP";
+            return Err(CliError::usage(what, "add --protocol tcp, or remove --insecure-server-first"));
+        }
+        let (service, place) = (&self.service.resolve_in(selection)?, &self.place);
+        let upstreams = place.resolve_upstreams(selection)?;
+        let mut listeners = Vec::new();
+        let mut clusters = vec![agent(&place.socket(environment)?.display().to_string())];
+        if self.has_inbound_listener() {
+            let program = Endpoints::of_program(place.to.as_deref().unwrap_or("127.0.0.1:8080"));
+            listeners.push(self.inbound(
+                service,
+                place.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into()),
+                &program,
+            ));
+            clusters.push(program.cluster(PROGRAM));
+            if self.protocol == Protocol::Http {
+                clusters.push(by_http_2(program.cluster(GRPC_PROGRAM), json!({})));
+            }
+        }
+        for upstream in &upstreams {
+            let (name, endpoints) = (name_of(upstream, &upstreams), Endpoints::of_upstream(&upstream.remotes));
+            let filter_chain = json!({ "filters": [tcp_proxy(&name, &name, &endpoints, false)] });
+            listeners.push(listener(&name, upstream.listen, &filter_chain));
+            let mut cluster = endpoints.cluster(&name);
+            let tls = json!({ "common_tls_context": tls(service, &upstream_validation(&upstream.target)) });
+            let kind = "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
+            cluster["transport_socket"] = extension("envoy.transport_sockets.tls", kind, tls);
+            clusters.push(cluster);
+        }
+        // Makes the agent serve our own roots as a SPIFFE validator, on which `upstream_validation` relies.
+        let metadata = json!({ DISABLE_SPIFFE_VALIDATION: false });
+        Ok(json!({
+            "node": { "id": service.as_str(), "cluster": service.as_str(), "metadata": metadata },
+            "admin": { "address": socket_address(self.admin) },
+            "static_resources": { "listeners": listeners, "clusters": clusters },
+        }))
+    }
+
+    fn inbound(&self, service: &Name, listen: SocketAddr, program: &Endpoints<'_>) -> Value {
+        let mut context = tls(service, &inbound_validation());
+        if self.protocol == Protocol::Http {
+            // A gRPC client that speaks TLS itself insists on it.
+            context["alpn_protocols"] = json!(["h2", "http/1.1"]);
+        }
+        // A resumed session would not be verified again.
+        let tls = json!({
+            "common_tls_context": context,
+            "require_client_certificate": true,
+            "disable_stateless_session_resumption": true,
+            "disable_stateful_session_resumption": true,
+        });
+        let tls = extension(
+            "envoy.transport_sockets.tls",
+            "envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
+            tls,
+        );
+        let filters = match self.protocol {
+            Protocol::Http => vec![http(program)],
+            Protocol::Tcp => {
+                let asked = json!({
+                    "stat_prefix": "inbound", "grpc_service": asked_of_agent(), "transport_api_version": "V3", "include_peer_certificate": true,
+                });
+                let kind = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz";
+                // This filter checks a connection only when the client first sends data, and never holds back the program's data.
+                let proxy = tcp_proxy("inbound", PROGRAM, program, !self.insecure_server_first);
+                vec![extension("envoy.filters.network.ext_authz", kind, asked), proxy]
+            }
+        };
+        listener("inbound", listen, &json!({ "transport_socket": tls, "filters": filters }))
+    }
+}
+
+/// The agent. A stream that is silent is probed: one that is dead would keep a secret for good.
+fn agent(socket: &str) -> Value {
+    let endpoint = json!({ "address": { "pipe": { "path": socket } } });
+    let cluster = json!({
+        "name": AGENT,
+        "type": "STATIC",
+        "connect_timeout": "1s",
+        "load_assignment": { "cluster_name": AGENT, "endpoints": [{ "lb_endpoints": [{ "endpoint": endpoint }] }] },
+    });
+    by_http_2(cluster, json!({ "connection_keepalive": { "interval": "30s", "timeout": "5s" } }))
+}
+
+/// Requests in one canonical form, each asked about.
+fn http(program: &Endpoints<'_>) -> Value {
+    let asked = json!({
+        "grpc_service": asked_of_agent(),
+        "transport_api_version": "V3",
+        "include_peer_certificate": true,
+        "encode_raw_headers": true,
+        // Envoy's default is 403, which clients take for a denial and do not retry.
+        "status_on_error": { "code": "ServiceUnavailable" },
+        "metadata_context_namespaces": ["envoy.filters.http.jwt_authn"],
+    });
+    let asked = extension("envoy.filters.http.ext_authz", "envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", asked);
+    let router = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router", json!({}));
+    let route = |cluster: &str| {
+        let mut route = json!({ "cluster": cluster, "timeout": "0s", "idle_timeout": SILENT_FOR });
+        program.add_request_retries(&mut route);
+        route
+    };
+    // gRPC needs HTTP/2, and programs that speak something else may know HTTP/1.1 alone, whatever their clients speak.
+    let routes = json!([
+        { "match": { "prefix": "/", "grpc": {} }, "route": route(GRPC_PROGRAM) },
+        { "match": { "prefix": "/" }, "route": route(PROGRAM) },
+    ]);
+    let manager = json!({
+        "stat_prefix": "inbound",
+        "route_config": { "name": "inbound", "virtual_hosts": [{ "name": "all", "domains": ["*"], "routes": routes }] },
+        "http_filters": [asked, router],
+        "upgrade_configs": [{ "upgrade_type": "websocket" }],
+        "normalize_path": true,
+        "merge_slashes": true,
+        "path_with_escaped_slashes_action": "REJECT_REQUEST",
+        "forward_client_cert_details": "SANITIZE_SET",
+        // The agent needs the chain while an issuer is revoked, and leaves the program the name alone.
+        "set_current_client_cert_details": { "uri": true, "chain": true },
+    });
+    let kind = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
+    extension("envoy.filters.network.http_connection_manager", kind, manager)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        arguments: BootstrapArgs,
+    }
+
+    fn printed(arguments: &[&str]) -> Value {
+        let line = Line::parse_from([&["bootstrap", "web", "--socket", "/run/a.sock"], arguments].concat());
+        line.arguments.configuration(&NamespaceSelection::Unnamed, &BTreeMap::new()).unwrap()
+    }
+
+    fn names(configuration: &Value, of: &str) -> Vec<String> {
+        let all = configuration["static_resources"][of].as_array().unwrap();
+        all.iter().map(|one| one["name"].as_str().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn each_upstream_has_a_name_of_its_own() {
+        let upstreams =
+            ["b=127.0.0.1:1@h:1", "b=127.0.0.1:2@h:2", "n/c=[::1]:3@h:3", "n_c=127.0.0.1:4@h:4", "d=127.0.0.1:5@h:5"];
+        let arguments: Vec<&str> = upstreams.iter().flat_map(|upstream| ["--upstream", upstream]).collect();
+        let expected = [
+            "upstream_b@127-0-0-1:1",
+            "upstream_b@127-0-0-1:2",
+            "upstream_n_c@[::1]:3",
+            "upstream_n_c@127-0-0-1:4",
+            "upstream_d",
+        ];
+        assert_eq!(names(&printed(&arguments), "listeners"), expected);
+        assert_eq!(names(&printed(&arguments), "clusters")[1..], expected);
+    }
+
+    #[test]
+    fn an_upstream_with_a_spiffe_id_is_named_after_the_id() {
+        let configuration = printed(&["--upstream", "spiffe://partner.test/billing/v1=127.0.0.1:1@h:1"]);
+        assert_eq!(names(&configuration, "listeners"), ["upstream_partner-test_billing_v1"]);
+    }
+
+    #[test]
+    fn who_names_upstreams_alone_is_no_server() {
+        let upstream = ["--upstream", "db=127.0.0.1:5433@h:8443"];
+        assert_eq!(names(&printed(&upstream), "listeners"), ["upstream_db"]);
+        for place in [&["--listen", "127.0.0.1:1"][..], &["--to", "127.0.0.1:1"]] {
+            assert_eq!(names(&printed(&[place, &upstream].concat()), "listeners"), ["inbound", "upstream_db"]);
+        }
+        let alone = printed(&[]);
+        assert_eq!(names(&alone, "listeners"), ["inbound"]);
+        let address = &alone["static_resources"]["listeners"][0]["address"]["socket_address"];
+        assert_eq!((&address["address"], &address["port_value"]), (&json!("0.0.0.0"), &json!(8443)));
+        let help = Line::command().render_help().to_string();
+        assert!(help.contains("0.0.0.0:8443") && help.contains("127.0.0.1:8080"), "{help}");
+    }
+}

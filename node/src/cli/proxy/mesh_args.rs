@@ -1,0 +1,131 @@
+//! What `carrack proxy` and `carrack envoy bootstrap` have in common: where a service is, whom it reaches, and the agent's socket.
+
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
+
+use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
+use carrack_base::config::agent::path_of_socket;
+use carrack_daemon::proxy::{Upstream, UpstreamTarget, has_port};
+use clap::Args;
+
+use crate::cli::{
+    error::CliError,
+    namespace::scope::{NamespaceSelection, ServiceArg},
+    output::Output,
+};
+
+/// Where SPIFFE's clients look for the socket, too.
+pub(crate) const SOCKET_VARIABLE: &str = "SPIFFE_ENDPOINT_SOCKET";
+const SOCKET: &str = "/run/carrack/agent.sock";
+
+/// The service's place in the mesh.
+#[derive(Clone, Debug, Args)]
+pub struct PlaceArgs {
+    /// Address at which other services reach this one, by mutual TLS
+    #[arg(long, value_name = "IP:PORT")]
+    pub listen: Option<SocketAddr>,
+    /// The program behind it, which is reached in plain text
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_with_port)]
+    pub to: Option<String>,
+    /// Another service, by name or full SPIFFE ID. Local programs connect to LISTEN, and the proxy balances across REMOTE, which is HOST:PORT or a
+    /// comma-separated list; may be given several times
+    #[arg(long = "upstream", value_name = "SERVICE=LISTEN@REMOTE")]
+    pub upstreams: Vec<UpstreamArg>,
+    /// The agent's socket (listen.socket); default: SPIFFE_ENDPOINT_SOCKET, else /run/carrack/agent.sock
+    #[arg(long, value_name = "PATH")]
+    pub socket: Option<String>,
+}
+
+/// An upstream as the user typed it, before its service is resolved to a namespace.
+#[derive(Clone, Debug)]
+pub struct UpstreamArg {
+    /// `None` for a full SPIFFE ID.
+    service: Option<ServiceArg>,
+    upstream: Upstream,
+}
+
+impl FromStr for UpstreamArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let upstream: Upstream = text.parse()?;
+        let typed = text.split_once('=').map_or(text, |(service, _)| service);
+        let service = match upstream.target {
+            UpstreamTarget::Service(_) => Some(typed.parse::<ServiceArg>().map_err(|error| error.to_string())?),
+            UpstreamTarget::Id(_) => None,
+        };
+        Ok(Self { service, upstream })
+    }
+}
+
+fn host_with_port(text: &str) -> Result<String, &'static str> {
+    has_port(text).then(|| text.to_owned()).ok_or("write a host with a port, such as 127.0.0.1:8080 or localhost:8080")
+}
+
+impl PlaceArgs {
+    /// The upstreams with canonical service names.
+    pub(crate) fn resolve_upstreams(&self, selection: &NamespaceSelection) -> Result<Vec<Upstream>, CliError> {
+        let resolve = |typed: &UpstreamArg| {
+            let mut upstream = typed.upstream.clone();
+            if let Some(service) = &typed.service {
+                upstream.target = UpstreamTarget::Service(service.resolve_in(selection)?);
+            }
+            Ok(upstream)
+        };
+        self.upstreams.iter().map(resolve).collect()
+    }
+
+    /// Prints a hint for each bare upstream name that means a service of `default` although `service` is in another namespace.
+    pub(crate) fn hint_at_bare_upstreams(
+        &self,
+        service: &Name,
+        selection: &NamespaceSelection,
+        output: &mut Output<'_>,
+    ) {
+        let namespace = service.namespace();
+        if *selection != NamespaceSelection::Unnamed || namespace == DEFAULT_NAMESPACE {
+            return;
+        }
+        let names = self.upstreams.iter().filter_map(|typed| typed.service.as_ref());
+        for name in names.filter(|name| name.namespace().is_none()) {
+            output.note(&format!(
+                "the upstream `{name}` means default/{name}, although {service} is in `{namespace}`; write {namespace}/{name} for the \
+                 service in that namespace, or default/{name} to silence this note"
+            ));
+        }
+    }
+
+    /// The socket's file. SPIFFE writes it as an address: `unix:///run/carrack/agent.sock`.
+    pub(crate) fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
+        let given = self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());
+        let text = given.map_or(SOCKET, String::as_str);
+        let path = path_of_socket(text);
+        if !path.is_absolute() {
+            let what = format!("the agent's socket `{text}` is no absolute path");
+            return Err(CliError::usage(what, "write it as unix:///run/carrack/agent.sock, or as the path alone"));
+        }
+        Ok(path.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_socket_is_a_path_or_an_address_as_spiffe_has_it() {
+        let place = |socket: Option<&str>| PlaceArgs {
+            listen: None,
+            to: None,
+            upstreams: Vec::new(),
+            socket: socket.map(str::to_owned),
+        };
+        let environment = BTreeMap::from([(SOCKET_VARIABLE.to_owned(), "unix:///srv/a.sock".to_owned())]);
+        let found = |given: Option<&str>, environment| place(given).socket(environment).unwrap().display().to_string();
+        let nothing = BTreeMap::new();
+        assert_eq!(found(None, &nothing), SOCKET);
+        assert_eq!(found(None, &environment), "/srv/a.sock");
+        assert_eq!(found(Some("/srv/b.sock"), &environment), "/srv/b.sock");
+        assert_eq!(found(Some("unix:/srv/b.sock"), &environment), "/srv/b.sock");
+        assert!(place(Some("tcp://127.0.0.1:1")).socket(&environment).is_err());
+    }
+}

@@ -1,0 +1,267 @@
+//! `carrack server` and `carrack dev`: the commands that run servers in this process.
+
+mod ignored_settings;
+
+use std::{
+    io::{IsTerminal, Write},
+    time::Duration,
+};
+
+use carrack_authority::spiffe::Name;
+use carrack_base::{
+    config::{LogFormat, LogSettings, Source, log_level},
+    open_files::OpenFiles,
+    telemetry::{hardening::harden_process, logs},
+};
+use carrack_daemon::{
+    proxy::{self, ProxyOptions, ProxyPorts},
+    server::ServerPorts,
+};
+use carrack_startup::{Agent, AgentPorts, Server, Start, StartError};
+use indicatif::{ProgressBar, ProgressStyle};
+use tokio::time::timeout;
+
+use super::{
+    DevArgs, ServerArgs,
+    signals::{Ends, HangUps, Reloaded},
+};
+use crate::cli::{
+    agent::{AgentArgs, AgentLogin},
+    dev,
+    dev::{DevOptions, Progress},
+    error::CliError,
+    output::visible,
+};
+
+/// How long the first server may take until its datacenter has begun; it goes on trying after that.
+const BEGIN_WITHIN: Duration = Duration::from_secs(20);
+
+/// Runs a server until it is asked to stop.
+pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+    let (loaded, start) = arguments.resolve()?;
+    let reloaded = Reloaded { started: loaded.clone(), read: &|| arguments.reload(), log: |config| &config.log };
+    start_logs(&loaded.config.log)?;
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
+    harden_process();
+    OpenFiles::raise();
+    runtime()?.block_on(async {
+        let hang_ups = HangUps::new().map_err(|source| setup("the signal handlers", source))?;
+        let is_first = matches!(start, Start::Bootstrap);
+        let ports = ServerPorts::of_machine().map_err(|source| setup("the signing threads", source))?;
+        // A later start may lack the token by which it was found.
+        let found =
+            (loaded.source("advertise.address") == Source::Found).then(|| loaded.config.advertise.raft.host.clone());
+        let creates_datacenter = matches!(start, Start::Bootstrap | Start::BootstrapSecondary(_));
+        let server = Server::start(loaded.config.clone(), start, ports).await?;
+        let data = &server.context().data;
+        match found {
+            Some(address) => data.remember_address(&address).map_err(StartError::Data)?,
+            None if loaded.is_given("advertise.address") => data.forget_address().map_err(StartError::Data)?,
+            None => {}
+        }
+        let warnings = tokio::spawn(ignored_settings::warn(loaded, server.context().clone(), creates_datacenter));
+        if is_first {
+            wait_for_beginning(&server).await;
+        }
+        let ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
+        announce(&server, is_first, output)?;
+        hang_ups.until_stopped(ends, &reloaded).await;
+        tracing::info!("stopping");
+        warnings.abort();
+        server.stop().await;
+        Ok(())
+    })
+}
+
+/// Runs the agent of this host until it is asked to stop.
+pub(in crate::cli) fn agent(
+    arguments: &AgentArgs,
+    login: Option<&AgentLogin>,
+    output: &mut (dyn Write + Send),
+) -> Result<(), CliError> {
+    let (loaded, options) = arguments.resolve(login.map(|login| &login.token))?;
+    let reloaded = Reloaded { started: loaded.clone(), read: &|| arguments.config.load(), log: |config| &config.log };
+    start_logs(&loaded.config.log)?;
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
+    for warning in login.iter().flat_map(|login| &login.warnings) {
+        tracing::warn!("{warning}");
+    }
+    harden_process();
+    OpenFiles::raise();
+    runtime()?.block_on(async {
+        let hang_ups = HangUps::new().map_err(|source| setup("the signal handlers", source))?;
+        let ports = AgentPorts::of_machine();
+        let agent = Agent::start(options, ports.clone()).await?;
+        agent.keep_files(loaded.config.files.clone(), &ports);
+        agent.report_traffic();
+        if let Some(socket) = loaded.config.socket.clone() {
+            agent.serve_socket(socket, &ports)?;
+        }
+        let ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
+        let (identity, http) = (agent.identity(), loaded.config.http);
+        let text = format!(
+            "agent of {} in datacenter {}, trust domain {}\nHTTP API on http://{http}\n{}",
+            identity.node,
+            identity.datacenter,
+            identity.trust_domain,
+            loaded
+                .config
+                .socket
+                .iter()
+                .map(|socket| format!("socket {}\n", visible(&socket.path.to_string_lossy())))
+                .collect::<String>(),
+        );
+        let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
+        written.map_err(|source| setup("standard output", source))?;
+        hang_ups.until_stopped(ends, &reloaded).await;
+        tracing::info!("stopping");
+        agent.stop().await;
+        if arguments.leave_on_stop {
+            agent.leave().await;
+        }
+        Ok(())
+    })
+}
+
+/// Runs the proxy of a service until it is asked to stop.
+pub(crate) fn proxy(
+    options: &ProxyOptions,
+    namespace: Option<&Name>,
+    on_ready: &mut (dyn FnMut(&Name) -> std::io::Result<()> + Send),
+) -> Result<(), CliError> {
+    start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
+    harden_process();
+    OpenFiles::raise();
+    runtime()?.block_on(async {
+        let mut ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
+        let mut written = Ok(());
+        let announce = |service: &_| written = on_ready(service);
+        let running =
+            proxy::run_in_namespace(options.clone(), namespace.cloned(), ProxyPorts::of_machine(), Box::new(announce));
+        tokio::select! {
+            ended = running => ended.map_err(CliError::Proxy)?,
+            () = ends.come() => {}
+        }
+        written.map_err(|source| setup("standard output", source))
+    })
+}
+
+/// Runs datacenters of servers until it is interrupted.
+pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+    start_logs(&LogSettings { format: LogFormat::Auto, level: "error".into() })?;
+    harden_process();
+    OpenFiles::raise();
+    let options = DevOptions {
+        data_dir: arguments.data_dir.clone(),
+        port_offset: arguments.port_offset,
+        datacenters: arguments.datacenters,
+        servers: arguments.servers,
+    };
+    let mut progress: Box<dyn Progress> =
+        if std::io::stderr().is_terminal() { Box::new(Spinner::new()) } else { Box::new(Lines) };
+    Ok(runtime()?.block_on(dev::run(options, &mut *progress, output))?)
+}
+
+pub(crate) fn start_logs(settings: &LogSettings) -> Result<(), CliError> {
+    let variable = std::env::var(logs::FILTER_VARIABLE).ok();
+    let variable = variable.map(|text| log_level(&text).unwrap_or(text));
+    logs::init(settings, variable.as_deref())
+        .map_err(|source| CliError::Setup { what: "the log", source: source.into() })
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("carrack").build();
+    runtime.map_err(|source| setup("the runtime", source))
+}
+
+fn setup(what: &'static str, source: std::io::Error) -> CliError {
+    CliError::Setup { what, source: source.into() }
+}
+
+async fn wait_for_beginning(server: &Server) {
+    let context = server.context();
+    let begun = async {
+        while context.desk.issuer().is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    if timeout(BEGIN_WITHIN, begun).await.is_err() {
+        for (task, trouble) in context.troubles.list() {
+            tracing::error!(task, trouble, "the datacenter has not begun yet");
+        }
+    }
+}
+
+/// Says what runs, and for the first server what an operator does next.
+fn announce(server: &Server, is_first: bool, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+    let (identity, config) = (&server.context().identity, server.config());
+    let mut text = format!(
+        "server {} (node id {}) of datacenter {}, trust domain {}\n",
+        identity.name, identity.node, identity.datacenter, identity.trust_domain
+    );
+    if let Some(http) = config.listen.http {
+        text.push_str(&format!("HTTP API on http://{http}\n"));
+    }
+    if is_first {
+        text.push_str(
+            "\nThe datacenter exists. Next, on this machine:\n  \
+             carrack acl bootstrap                 # the management token, shown once; export it as CARRACK_TOKEN\n  \
+             carrack token join --node <name>      # then on each further machine: carrack server --join <token>\n",
+        );
+    }
+    let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
+    written.map_err(|source| setup("standard output", source))
+}
+
+/// Steps on a terminal: the one under way turns.
+struct Spinner(ProgressBar);
+
+impl Spinner {
+    fn new() -> Self {
+        let bar = ProgressBar::new_spinner();
+        bar.set_style(ProgressStyle::default_spinner());
+        bar.enable_steady_tick(Duration::from_millis(100));
+        Self(bar)
+    }
+}
+
+impl Progress for Spinner {
+    fn begin(&mut self, step: &str) {
+        self.0.set_message(visible(step));
+    }
+
+    fn end(&mut self, result: &str) {
+        self.0.suspend(|| write_line(result));
+        self.0.set_message("");
+    }
+
+    fn aside(&mut self, write: &mut dyn FnMut()) {
+        self.0.suspend(write);
+    }
+}
+
+/// Steps where nobody watches: a line each.
+struct Lines;
+
+impl Progress for Lines {
+    fn begin(&mut self, step: &str) {
+        write_line(step);
+    }
+
+    fn end(&mut self, result: &str) {
+        write_line(result);
+    }
+
+    fn aside(&mut self, write: &mut dyn FnMut()) {
+        write();
+    }
+}
+
+/// Progress is no result: it goes to standard error, and nothing is lost if that is closed.
+fn write_line(text: &str) {
+    drop(writeln!(std::io::stderr(), "{}", visible(text)));
+}

@@ -1,0 +1,123 @@
+//! Each route times each right: what the table says holds, and `docs/rights.md` is printed from it.
+
+use std::fmt::Write as _;
+
+use carrack_api::http::{
+    request::authorization::Right,
+    routes::{NamespaceUse, ROUTES, Route},
+};
+use serde_json::json;
+
+use super::datacenter::Datacenter;
+
+/// Rules that give one right on `web` and on this machine, and what comes with it.
+const GRANTS: [(&str, &[&str]); 12] = [
+    (r#"service "web" { policy = "read" intentions = "deny" }"#, &["service:read"]),
+    (r#"service "web" { policy = "write" intentions = "deny" }"#, &["service:read", "service:write"]),
+    (r#"service "web" { policy = "deny" intentions = "read" }"#, &["intention:read"]),
+    (r#"service "web" { policy = "deny" intentions = "write" }"#, &["intention:read", "intention:write"]),
+    (r#"service "web" { policy = "write" }"#, &["service:read", "service:write", "intention:read"]),
+    (r#"operator = "read""#, &["operator:read", "namespace:read"]),
+    (r#"operator = "write""#, &["operator:read", "operator:write", "namespace:read", "namespace:write"]),
+    (r#"namespace "web" { policy = "read" }"#, &["namespace:read"]),
+    (r#"namespace "web" { policy = "write" }"#, &["namespace:read", "namespace:write"]),
+    (r#"acl = "read""#, &["acl:read"]),
+    (r#"acl = "write""#, &["acl:read", "acl:write"]),
+    (r#"agent_prefix "" { policy = "read" }"#, &["agent:read"]),
+];
+
+/// Only who has logged in can log out.
+pub(super) const ENDS_A_LOGIN: [&str; 2] = ["/v1/acl/logout", "/v1/auth/token/revoke-self"];
+
+/// What a route needs, of those that a token can have.
+fn needed(route: &Route) -> Vec<&'static str> {
+    route.right.permission().into_iter().chain(route.named.iter().copied()).collect()
+}
+
+/// The path and body with which a route comes as far as its rights, and does nothing after them where that would change what others ask.
+fn request(route: &Route) -> Option<(String, String)> {
+    let path = ["{service}", "{name}"].iter().fold(route.path.to_owned(), |path, part| path.replace(part, "web"));
+    let path = ["{accessor}", "{id}"].iter().fold(path, |path, part| path.replace(part, "1"));
+    let path =
+        ["{member}", "{datacenter}", "{node}", "{mount}"].iter().fold(path, |path, part| path.replace(part, "absent"));
+    let deny = json!({ "Action": "deny", "SourceName": "api", "DestinationName": "web" }).to_string();
+    let question = json!({ "Target": "web", "ClientCertURI": "spiffe://test.carrack/ns/default/dc/dc1/svc/api" });
+    let entry =
+        json!({ "Kind": "service-intentions", "Name": "web", "Sources": [{ "Name": "api", "Action": "deny" }] });
+    let pair = format!("{path}?source=api&destination=web");
+    Some(match (route.method.as_str(), route.path) {
+        (_, "/v1/agent/connect/authorize") => (path, question.to_string()),
+        ("POST", "/v1/connect/intentions") => (path, deny),
+        (_, "/v1/connect/intentions/match") => (format!("{path}?by=destination&name=web"), String::new()),
+        (_, "/v1/connect/intentions/check" | "/v1/connect/intentions/exact" | "/v1/carrack/intention/explain") => {
+            (pair, deny)
+        }
+        ("PUT", "/v1/config") => (path, entry.to_string()),
+        (_, "/v1/carrack/jwt-svid") => (path, json!({ "Service": "web", "Audience": ["a"] }).to_string()),
+        ("PUT", "/v1/namespace") => (path, json!({ "Name": "web" }).to_string()),
+        // Whoever lacks the right is not told whether there is one; and a request for a certificate is verified first.
+        (_, "/v1/connect/intentions/{id}" | "/v1/carrack/sign") => return None,
+        // Whoever has the right is told that this is no JSON.
+        _ => (path, "[".into()),
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_route_asks_for_the_rights_that_the_table_says_and_for_no_other() {
+    let datacenter = Datacenter::begin().await;
+    let mut asked = 0;
+    for (number, (rules, given)) in GRANTS.iter().enumerate() {
+        let secret = datacenter.token_with_rules(&format!("grant-{number}"), rules).await;
+        for route in ROUTES.iter().filter(|route| route.right != Right::Public) {
+            let Some((path, body)) = request(route) else { continue };
+            let method = ["GET", "PUT", "POST", "DELETE"].into_iter().find(|method| *method == route.method.as_str());
+            let answered = datacenter.ask(method.unwrap(), &path).token(&secret).body(body).send().await;
+            let is_enough = needed(route).iter().all(|right| given.contains(right));
+            let what = format!("{} {path} with {given:?}: {}", route.method, answered.text);
+            assert_eq!(answered.status.as_u16() != 403, is_enough, "{what}");
+            asked += 1;
+        }
+    }
+    assert!(asked > 400, "only {asked} cells");
+}
+
+#[test]
+fn the_page_on_rights_says_what_the_table_says() {
+    let mut page = String::from(
+        "# Rights\n\nWhat a token must be allowed to do for each route of a server. `UPDATE_EXPECT=1` and the test of this name write the page.\n\n\
+         `operator:write` is the CA itself: whoever has it can let a server join, which can open the root's key.\n\n\
+         The last column says how the route treats a [namespace](namespaces.md#which-requests-take-a-namespace).\n\n\
+         | route | permission | resource | namespace |\n|---|---|---|---|\n",
+    );
+    for route in ROUTES {
+        let rights: Vec<String> = needed(route).iter().map(|right| format!("`{right}`")).collect();
+        let (rights, on) = match (route.right, route.named) {
+            (Right::Public, _) => ("none".into(), ""),
+            (Right::AnyToken, []) if ENDS_A_LOGIN.contains(&route.path) => {
+                ("any token".into(), "that of a login, which it ends")
+            }
+            (Right::AnyToken, []) => ("any token".into(), "rows that it may not see are left out"),
+            (Right::AnyToken, _) => (rights.join(" and "), "the resource in the request"),
+            (
+                Right::ServiceWrite
+                | Right::IntentionRead
+                | Right::IntentionWrite
+                | Right::NamespaceRead
+                | Right::NamespaceWrite,
+                _,
+            ) => (rights.join(""), "the resource in the path"),
+            (Right::AclReadWithin | Right::AclWriteWithin, _) => {
+                (rights.join(""), "the namespace that the request names, else the token's")
+            }
+            (Right::AgentRead, _) => (rights.join(""), "the node that receives the request"),
+            _ => (rights.join(""), ""),
+        };
+        let namespace = match route.namespace_use {
+            NamespaceUse::Scoped => "scoped",
+            NamespaceUse::Independent => "independent",
+            NamespaceUse::Refused => "refused",
+        };
+        writeln!(page, "| `{} {}` | {rights} | {on} | {namespace} |", route.method, route.path).unwrap();
+    }
+    expect_test::expect_file!["../../../docs/rights.md"].assert_eq(&page);
+}

@@ -1,0 +1,410 @@
+//! Each table full of the largest records that its limits allow: what has been accepted can be written, sent and read again.
+
+mod smaller;
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command,
+    acl::{
+        AccessorId, Policy, PolicyId, Role, RoleId, Token,
+        policy::RULES_BYTES_MAX,
+        rules::{Access, RULES_MAX, Resource, Rule, Scope},
+        token::{ServiceIdentity, TOKEN_LINKS_MAX},
+    },
+    federation::{
+        self, Cursor, DATACENTERS_MAX, Datacenter, Followed, Next, REMOTE_ISSUERS_MAX, RemoteIssuer,
+        SERVER_ROOTS_BYTES_MAX, Table, WAN_ADDRESSES_MAX,
+    },
+    id::{Digest, KeyId, NodeId, Revision, Serial},
+    intention::{
+        Action, Effect, Intention, Party, Permission,
+        bounds::{INTENTION_BYTES_MAX, TEXT_BYTES_MAX},
+        permission::PathTest,
+    },
+    issuer::{Issuer, IssuerPhase},
+    key::{CERTIFICATE_BYTES_MAX, Der, KeyKind},
+    login::AuthMethod,
+    member::ADDRESS_BYTES_MAX,
+    revocation::{REASON_BYTES_MAX, Revocation},
+    root::{Bridge, Ca, NewRoot, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, SEALED_KEY_BYTES_MAX, SealedKey},
+    spiffe::{NAME_BYTES_MAX, Name},
+    state::{Cluster, StateHead, StateRecord},
+    time::Timestamp,
+};
+use carrack_proto::stored;
+use uuid::Uuid;
+
+use super::{built_of, file_of, meta, open, records, send};
+use crate::{
+    proposer::{COMMAND_BYTES_MAX, FOLLOWED_BYTES_MAX},
+    snapshot::*,
+};
+
+/// The records of each table: more than one envelope holds, where the table may have so many.
+const EACH: u32 = 150;
+
+fn longest_name(number: u32) -> Name {
+    Name::parse("name", &format!("{number:0>NAME_BYTES_MAX$}")).unwrap()
+}
+
+fn names(count: usize) -> Vec<Name> {
+    (0..).take(count).map(longest_name).collect()
+}
+
+fn key(number: u32) -> KeyId {
+    let mut id = [0; 20];
+    id[..4].copy_from_slice(&number.to_be_bytes());
+    KeyId(id)
+}
+
+fn digest(number: u32) -> Digest {
+    let mut digest = [0; 32];
+    digest[..4].copy_from_slice(&number.to_be_bytes());
+    Digest(digest)
+}
+
+fn certificate() -> Der {
+    Der::from(vec![7; CERTIFICATE_BYTES_MAX])
+}
+
+/// What stands before these records.
+fn head(table: &[StateRecord]) -> [StateRecord; 2] {
+    let last = table.iter().rev().find_map(|record| match record {
+        StateRecord::Issuance(last) => Some((last.hash, last.sequence)),
+        _ => None,
+    });
+    let (issuance_head, issuance_length) = last.unwrap_or((digest(0), 0));
+    let head = StateHead {
+        index: 9,
+        now: Timestamp(9),
+        next_node: NodeId(1000),
+        mesh_activation: 1,
+        server_activation: 1,
+        issuance_head,
+        issuance_length,
+        acl_bootstrapped: Revision(0),
+        config: Default::default(),
+    };
+    let cluster = Cluster {
+        id: Uuid::from_u128(1),
+        datacenter: longest_name(0),
+        trust_domain: "example.org".parse().unwrap(),
+        recovery: None,
+        feature_level: carrack_authority::id::FeatureLevel::SUPPORTED,
+        is_halted: false,
+    };
+    [StateRecord::Head(head), StateRecord::Cluster(Arc::new(cluster))]
+}
+
+fn root(ca: Ca, number: u32) -> StateRecord {
+    let sealed = SealedKey { ciphertext: Der::from(vec![7; SEALED_KEY_BYTES_MAX]), slots: Vec::new(), recovery: None };
+    let made = NewRoot {
+        id: key(number),
+        provider: "builtin".to_owned(),
+        certificate: certificate(),
+        chain: vec![certificate(); ROOT_CHAIN_MAX],
+        key_kind: KeyKind::EcP256,
+        not_before: Timestamp(0),
+        not_after: Timestamp(1),
+        sealed_key: Some(sealed),
+    };
+    let (signed_by, not_before, not_after) = (key(0), Timestamp(0), Timestamp(1));
+    let bridge = Some(Bridge { certificate: certificate(), signed_by, not_before, not_after });
+    let (phase, phase_since) = (RootPhase::Retired, Timestamp(0));
+    let root = Root { made, phase, activation: 1, bridge, phase_since, created: Revision(1), modified: Revision(1) };
+    StateRecord::Root(ca, Arc::new(root))
+}
+
+fn issuer(number: u32) -> StateRecord {
+    StateRecord::Issuer(Arc::new(Issuer {
+        id: key(number),
+        node: NodeId(1),
+        root: key(0),
+        certificate: certificate(),
+        key_kind: KeyKind::EcP256,
+        not_before: Timestamp(0),
+        not_after: Timestamp(1),
+        phase: IssuerPhase::Retired,
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
+fn policy(number: u32) -> StateRecord {
+    let rule = |_| Rule {
+        resource: Resource::Service,
+        scope: Scope::Exact("s".repeat(RULES_BYTES_MAX / RULES_MAX)),
+        access: Access::Read,
+    };
+    StateRecord::Policy(Arc::new(Policy {
+        id: PolicyId(Uuid::from_u128(1000 + u128::from(number))),
+        name: longest_name(number).to_string(),
+        description: String::new(),
+        source: "#".repeat(RULES_BYTES_MAX),
+        rules: (0..RULES_MAX).map(rule).collect(),
+        datacenters: names(TOKEN_LINKS_MAX),
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
+/// As many identities as a command has room for.
+fn token(number: u32, is_local: bool) -> Arc<Token> {
+    let identity = ServiceIdentity { service: longest_name(number), datacenters: names(TOKEN_LINKS_MAX) };
+    let identities = COMMAND_BYTES_MAX / stored::encoded_length(&identity).unwrap();
+    Arc::new(Token {
+        accessor: AccessorId(Uuid::from_u128(1000 + u128::from(number))),
+        secret: digest(number),
+        description: String::new(),
+        policies: Vec::new(),
+        service_identities: vec![identity; identities],
+        node_identities: Vec::new(),
+        roles: Vec::new(),
+        auth_method: None,
+        is_local,
+        expires_at: None,
+        created_at: Timestamp(0),
+        created: Revision(1),
+        modified: Revision(1),
+    })
+}
+
+/// As many identities as a command has room for.
+fn role(number: u32) -> StateRecord {
+    let like = token(number, false);
+    StateRecord::Role(Arc::new(Role {
+        id: RoleId(Uuid::from_u128(2_000_000 + u128::from(number))),
+        name: longest_name(number).to_string(),
+        description: String::new(),
+        policies: Vec::new(),
+        service_identities: like.service_identities.clone(),
+        node_identities: Vec::new(),
+        of_namespace: None,
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
+fn intention(number: u32) -> StateRecord {
+    let permission = Permission {
+        action: Action::Allow,
+        path: PathTest::Exact("/".repeat(TEXT_BYTES_MAX)),
+        headers: Vec::new(),
+        methods: Vec::new(),
+        jwt: None,
+    };
+    StateRecord::Intention(Arc::new(Intention {
+        destination: Party::Any,
+        source: Party::Service(longest_name(number)),
+        effect: Effect::Permissions(vec![permission; INTENTION_BYTES_MAX / TEXT_BYTES_MAX]),
+        jwt: None,
+        description: String::new(),
+        meta: Default::default(),
+        legacy_id: None,
+        created_at: Timestamp(0),
+        updated_at: Timestamp(0),
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
+fn datacenter(number: u32) -> StateRecord {
+    StateRecord::Datacenter(Arc::new(Datacenter {
+        name: longest_name(number),
+        cluster: Uuid::from_u128(1000 + u128::from(number)),
+        server_roots: vec![Der::from(vec![7; SERVER_ROOTS_BYTES_MAX])],
+        wan_addresses: vec!["a".repeat(ADDRESS_BYTES_MAX); WAN_ADDRESSES_MAX],
+        is_primary: false,
+        joined_at: Timestamp(0),
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
+fn remote_issuer(number: u32) -> StateRecord {
+    StateRecord::RemoteIssuer(Arc::new(RemoteIssuer {
+        id: key(number),
+        datacenter: longest_name(1),
+        node: NodeId(1),
+        root: key(0),
+        certificate: certificate(),
+        not_before: Timestamp(0),
+        not_after: Timestamp(1),
+        created: Revision(1),
+    }))
+}
+
+fn revocation(number: u32) -> StateRecord {
+    let serial = Serial(key(number).0);
+    StateRecord::Revocation(Arc::new(Revocation {
+        serial,
+        until: Timestamp(1),
+        reason: "r".repeat(REASON_BYTES_MAX),
+        revoked_at: Timestamp(0),
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
+fn auth_method(number: u32) -> StateRecord {
+    StateRecord::AuthMethod(Arc::new(AuthMethod {
+        name: longest_name(number),
+        kind: "jwt".into(),
+        display_name: String::new(),
+        description: String::new(),
+        max_token_ttl: None,
+        is_global: false,
+        namespace_rules: Vec::new(),
+        // With its rules for namespaces, a method fills a command.
+        config: " ".repeat(COMMAND_BYTES_MAX),
+        created: Revision(1),
+        modified: Revision(1),
+    }))
+}
+
+/// What no record of a kind exceeds. Every kind is named, so that a new one does not compile: give it a test with its largest records,
+/// here or in `smaller`.
+fn bytes_max(record: &StateRecord) -> usize {
+    match record {
+        StateRecord::Root(..)
+        | StateRecord::Policy(..)
+        | StateRecord::Role(..)
+        | StateRecord::Token(..)
+        | StateRecord::HiddenToken(..)
+        | StateRecord::AuthMethod(..)
+        | StateRecord::Intention(..)
+        | StateRecord::SourceOrder(..) => 2 * COMMAND_BYTES_MAX,
+        StateRecord::Member(..)
+        | StateRecord::Issuer(..)
+        | StateRecord::IssuerRequest(..)
+        | StateRecord::Datacenter(..)
+        | StateRecord::RemoteIssuer(..)
+        | StateRecord::WrittenCaConfig(..)
+        | StateRecord::BindingRule(..)
+        | StateRecord::NamesOfIssuance(..)
+        | StateRecord::ServiceNames(..)
+        | StateRecord::OutsideProvider(..)
+        | StateRecord::RequestedRoot(..)
+        | StateRecord::JwtKey(..)
+        | StateRecord::PartnerPolling(..)
+        | StateRecord::FederatedBundle(..) => 128 << 10,
+        StateRecord::Head(..)
+        | StateRecord::Cluster(..)
+        | StateRecord::RemovedMember(..)
+        | StateRecord::JoinToken(..)
+        | StateRecord::Issuance(..)
+        | StateRecord::Modified(..)
+        | StateRecord::Primary(..)
+        | StateRecord::FederationToken(..)
+        | StateRecord::Followed(..)
+        | StateRecord::Changed(..)
+        | StateRecord::Forgotten(..)
+        | StateRecord::ServersOf(..)
+        | StateRecord::Agent(..)
+        | StateRecord::AgentToken(..)
+        | StateRecord::Revocation(..)
+        | StateRecord::Acknowledgement(..)
+        | StateRecord::RevokedIssuer(..)
+        | StateRecord::Rotation(..)
+        | StateRecord::LastRotation(..)
+        | StateRecord::Fence(..)
+        | StateRecord::TaintedRoot(..)
+        | StateRecord::BannedRootKey(..)
+        | StateRecord::Standing(..)
+        | StateRecord::HeardActivation(..)
+        | StateRecord::PrimaryHalted(..)
+        | StateRecord::RotationPeriod(..)
+        | StateRecord::Reader(..)
+        | StateRecord::Clock(..)
+        | StateRecord::TakenBack(..)
+        | StateRecord::CompromisedServer(..)
+        | StateRecord::JoinTokenBy(..)
+        | StateRecord::AdmittedBy(..)
+        | StateRecord::RemovedBy(..)
+        | StateRecord::BundleVersion(..)
+        | StateRecord::Flow(..) => 4 << 10,
+    }
+}
+
+async fn comes_back_everywhere(table: Vec<StateRecord>) {
+    let all: Vec<_> = head(&table).into_iter().chain(table).collect();
+    for (place, record) in all.iter().enumerate() {
+        let bytes = stored::encoded_length(record).unwrap();
+        assert!(bytes <= bytes_max(record), "record {place} has {bytes} bytes");
+    }
+    let count = all.len();
+    let state = State::from_records(all).unwrap();
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let sender = built_of(from.path(), meta(9), state.clone()).await;
+    let (_, loaded) = open(from.path()).await.unwrap();
+    assert!(loaded.unwrap().1.to_records().eq(state.to_records()), "after a restart");
+    let (receiver, _) = open(to.path()).await.unwrap();
+    let received = send(&sender, &receiver, meta(9)).await.unwrap();
+    let (_, installed) = receiver.keep(received).await.unwrap();
+    assert!(installed.to_records().eq(state.to_records()), "on another server");
+    assert_eq!(records(&installed).len(), count);
+    assert!(file_of(to.path(), 9).exists());
+}
+
+#[tokio::test]
+async fn the_largest_roots_and_issuers_come_back() {
+    let roots = 1..u32::try_from(ROOTS_MAX).unwrap() + 1;
+    let roots = roots.flat_map(|number| [root(Ca::Mesh, number), root(Ca::Server, number)]);
+    comes_back_everywhere(roots.chain((1..EACH).map(issuer)).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_policies_come_back() {
+    comes_back_everywhere((0..EACH).map(policy).collect()).await;
+    comes_back_everywhere((0..EACH / 3).map(role).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_tokens_come_back() {
+    let tokens = (0..EACH / 3).map(|number| StateRecord::Token(token(number, true)));
+    let hidden = (0..EACH / 3).map(|number| StateRecord::HiddenToken(token(number, false)));
+    comes_back_everywhere(tokens.chain(hidden).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_auth_methods_come_back() {
+    comes_back_everywhere((0..EACH / 3).map(auth_method).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_intentions_come_back() {
+    comes_back_everywhere((0..EACH).map(intention).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_datacenters_with_their_issuers_and_the_longest_revocations_come_back() {
+    let [datacenters, issuers] = [DATACENTERS_MAX, REMOTE_ISSUERS_MAX].map(|count| u32::try_from(count).unwrap());
+    let records = (1..=datacenters).map(datacenter).chain((1..=issuers).map(remote_issuer));
+    comes_back_everywhere(records.chain((0..EACH).map(revocation)).collect()).await;
+}
+
+/// Whoever follows a table writes each change that it is told as one command.
+#[test]
+fn the_largest_records_of_the_primary_fit_in_the_commands_of_those_that_follow_it() {
+    let roots = 1..=u32::try_from(ROOTS_MAX).unwrap();
+    let tokens = (0..5).map(|number| StateRecord::Token(token(number, false)));
+    let modified = Table::ALL.into_iter().flat_map(federation::table_keys);
+    let modified = modified.map(|key| StateRecord::Modified(*key, Revision(9)));
+    let records =
+        roots.map(|number| root(Ca::Mesh, number)).chain((0..5).map(policy)).chain((0..5).map(role)).chain(tokens);
+    let records = records.chain((0..5).map(intention)).chain((1..9).map(datacenter)).chain(modified);
+    let state = State::from_records(head(&[]).into_iter().chain(records)).unwrap();
+    let mut largest = 0;
+    for table in Table::ALL {
+        let mut from = Cursor::default();
+        while let Some(Next { change, to, is_all }) = federation::next(&state, table, &from) {
+            let followed = Followed { primary: Uuid::from_u128(1), table, from, to, change, is_all };
+            let bytes = stored::encoded_length(&Command::FollowPrimary(Box::new(followed))).unwrap();
+            assert!(bytes <= FOLLOWED_BYTES_MAX, "{table}: {bytes}");
+            largest = largest.max(bytes);
+            from = to;
+        }
+    }
+    assert!(largest > COMMAND_BYTES_MAX, "{largest}");
+}

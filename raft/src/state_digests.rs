@@ -1,0 +1,167 @@
+//! One digest of the state each minute, at the same entry on every server, and what the others have there: two states at one entry are
+//! a defect, or an old copy that nobody noticed, and only a majority says which of them is right.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    id::{Digest, NodeId},
+    state::State,
+    time::Timestamp,
+};
+use carrack_proto::stored::summary_digest;
+use tokio::sync::{Notify, oneshot};
+
+use crate::{incarnations::Starts, ports::Workers};
+
+/// The entries of which digests are kept: who is behind by some minutes is compared too.
+const KEPT: usize = 5;
+
+/// What differs at one entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Differing {
+    /// The entry.
+    pub(crate) index: u64,
+    /// Who does not have what a majority has. Empty: no majority has one state.
+    pub(crate) odd: BTreeSet<NodeId>,
+    /// Who has told its digest there.
+    pub(crate) compared: BTreeSet<NodeId>,
+}
+
+type ByNode = BTreeMap<NodeId, Digest>;
+
+/// The digests of this server and of the others.
+pub(crate) struct Digests {
+    me: NodeId,
+    every: Duration,
+    /// The state of which the next digest is made.
+    taken: Mutex<Option<(u64, State)>>,
+    is_taken: Notify,
+    known: Mutex<BTreeMap<u64, ByNode>>,
+}
+
+impl Digests {
+    /// Compares after each `every` of the log's time.
+    pub(crate) fn new(me: NodeId, every: Duration) -> Self {
+        Self { me, every, taken: Mutex::default(), is_taken: Notify::new(), known: Mutex::default() }
+    }
+
+    /// An entry was applied; `before`: the log's time before it.
+    pub(crate) fn applied(&self, index: u64, before: Timestamp, after: &State) {
+        let period = |time: Timestamp| u128::from(time.0) / self.every.as_millis().max(1);
+        if period(before) != period(after.now()) {
+            *lock(&self.taken) = Some((index, after.clone()));
+            self.is_taken.notify_one();
+        }
+    }
+
+    /// This server's own digests, by their entries.
+    pub(crate) fn own(&self) -> BTreeMap<u64, Digest> {
+        let known = lock(&self.known);
+        known.iter().filter_map(|(index, digests)| Some((*index, *digests.get(&self.me)?))).collect()
+    }
+
+    /// Another server tells its own.
+    pub(crate) fn hear(&self, from: NodeId, told: impl IntoIterator<Item = (u64, Digest)>) {
+        told.into_iter().take(KEPT).for_each(|(index, digest)| self.note(from, index, digest));
+    }
+
+    /// The newest entry at which states differ.
+    pub(crate) fn differing(&self, voters: &BTreeSet<NodeId>) -> Option<Differing> {
+        lock(&self.known).iter().rev().find_map(|(index, digests)| compare(*index, digests, voters))
+    }
+
+    /// Makes digests beside the async tasks, as long as the replica runs.
+    pub(crate) async fn run(self: Arc<Self>, workers: Arc<dyn Workers>, starts: Arc<Starts>) {
+        loop {
+            self.is_taken.notified().await;
+            let Some((index, state)) = lock(&self.taken).take() else { continue };
+            let (done, digest) = oneshot::channel();
+            // The replica may be gone.
+            let work = async move { drop(done.send(summary_digest(&state))) };
+            if let Err(error) = workers.run("raft-digest", Box::pin(work)) {
+                tracing::warn!(%error, "the state is not compared with the others'");
+                continue;
+            }
+            match digest.await {
+                Ok(Ok(digest)) => {
+                    self.note(self.me, index, digest);
+                    starts.has_news();
+                }
+                Ok(Err(error)) => tracing::error!(index, %error, "the state has no digest"),
+                Err(_) => return,
+            }
+        }
+    }
+
+    fn note(&self, node: NodeId, index: u64, digest: Digest) {
+        let mut known = lock(&self.known);
+        known.entry(index).or_default().insert(node, digest);
+        while known.len() > KEPT {
+            known.pop_first();
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Each change is one operation on a map or an option.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn compare(index: u64, digests: &ByNode, voters: &BTreeSet<NodeId>) -> Option<Differing> {
+    let mut having: BTreeMap<Digest, BTreeSet<NodeId>> = BTreeMap::new();
+    for (node, digest) in digests {
+        having.entry(*digest).or_default().insert(*node);
+    }
+    if having.len() < 2 {
+        return None;
+    }
+    let is_majority = |nodes: &BTreeSet<NodeId>| nodes.intersection(voters).count() * 2 > voters.len();
+    let right = having.values().find(|nodes| is_majority(nodes));
+    let odd = |right: &BTreeSet<NodeId>| digests.keys().filter(|node| !right.contains(node)).copied().collect();
+    Some(Differing { index, odd: right.map(odd).unwrap_or_default(), compared: digests.keys().copied().collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes<const N: usize>(nodes: [u64; N]) -> BTreeSet<NodeId> {
+        nodes.into_iter().map(NodeId).collect()
+    }
+
+    fn differing<const N: usize>(digests: [(u64, u8); N]) -> Option<Differing> {
+        let digests = digests.into_iter().map(|(node, digest)| (NodeId(node), Digest([digest; 32]))).collect();
+        compare(7, &digests, &nodes([1, 2, 3]))
+    }
+
+    #[test]
+    fn a_majority_of_the_voters_says_who_is_odd() {
+        assert_eq!(differing([(1, 1), (2, 1), (3, 1), (4, 1)]), None);
+        assert_eq!(differing([(1, 1)]), None);
+        assert_eq!(differing([(1, 1), (2, 2), (3, 1)]).unwrap().odd, nodes([2]));
+        // One without a vote is odd too, and counts for nobody.
+        assert_eq!(differing([(1, 1), (2, 1), (4, 2), (5, 2)]).unwrap().odd, nodes([4, 5]));
+        assert_eq!(differing([(1, 1), (2, 2), (4, 2)]).unwrap().odd, nodes([]));
+        assert_eq!(differing([(1, 1), (2, 2), (3, 3)]).unwrap().odd, nodes([]));
+    }
+
+    #[test]
+    fn a_state_is_taken_when_the_log_s_time_passes_a_period() {
+        let digests = Digests::new(NodeId(1), Duration::from_secs(60));
+        let mut state = State::default();
+        let mut apply = |index: u64, stamp: u64| {
+            let before = state.now();
+            state.apply(index, &carrack_authority::command::Entry { stamp: Timestamp(stamp), proposals: Vec::new() });
+            digests.applied(index, before, &state);
+            lock(&digests.taken).take().map(|(index, _)| index)
+        };
+        assert_eq!(apply(1, 59_999), None);
+        assert_eq!(apply(2, 60_000), Some(2));
+        assert_eq!(apply(3, 119_999), None);
+        assert_eq!(apply(4, 300_000), Some(4));
+    }
+}

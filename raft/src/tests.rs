@@ -1,0 +1,3 @@
+//! Tests of the whole crate that need its private items.
+
+mod released_data;
