@@ -16,7 +16,6 @@ pub mod request;
 pub mod response;
 pub mod routes;
 pub mod serve;
-pub mod span;
 mod state;
 pub mod unsupported;
 mod vault;

@@ -1,44 +1,93 @@
-//! Spans of time in the form that Consul's configuration has: `72h`, `1h30m`, `150ms`.
+//! Durations in Go's syntax (`72h`, `1h30m`, `1.5h`, `150ms`), as used by settings, flags and Consul's HTTP API.
 
 use std::time::Duration;
 
 use carrack_authority::redacted::Given;
 
-/// Text that is no span of time.
+/// Text that is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{}` is no span of time such as 72h, 1h30m or 150ms", Given::new(.0))]
+#[error("`{}` is not a duration such as 72h, 1h30m or 150ms", Given::new(.0))]
 pub struct BadDuration(pub String);
 
-/// The units, longest spelling first where one begins like another.
-const UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+/// The longest duration in a request, in bytes. Go itself writes at most 26.
+const REQUEST_BYTES_MAX: usize = 64;
+/// Go's units in nanoseconds. `ms` comes before `m`, which is its prefix.
+const UNITS: [(&str, u128); 8] = [
+    ("ns", 1),
+    ("us", 1_000),
+    ("\u{b5}s", 1_000),
+    ("\u{3bc}s", 1_000),
+    ("ms", 1_000_000),
+    ("s", 1_000_000_000),
+    ("m", 60_000_000_000),
+    ("h", 3_600_000_000_000),
+];
 
-/// Reads whole numbers with units `h`, `m`, `s` and `ms`, one after the other, added up.
+/// Parses a non-negative duration of at most `u64::MAX` milliseconds.
 pub fn parse(text: &str) -> Result<Duration, BadDuration> {
-    let bad = || BadDuration(text.into());
-    let (mut rest, mut total) = (text, 0_u64);
-    while !rest.is_empty() {
-        let digits = rest.find(|character: char| !character.is_ascii_digit()).ok_or_else(bad)?;
-        let number: u64 = rest[..digits].parse().map_err(|_| bad())?;
-        let unit = UNITS.iter().find(|(unit, _)| rest[digits..].starts_with(unit));
-        let (unit, milliseconds) = unit.ok_or_else(bad)?;
-        total = number.checked_mul(*milliseconds).and_then(|part| total.checked_add(part)).ok_or_else(bad)?;
-        rest = &rest[digits + unit.len()..];
-    }
-    if text.is_empty() { Err(bad()) } else { Ok(Duration::from_millis(total)) }
+    let duration = nanoseconds(text.strip_prefix('+').unwrap_or(text)).and_then(|total| {
+        let milliseconds = Duration::from_millis((total / 1_000_000).try_into().ok()?);
+        Some(milliseconds + Duration::from_nanos((total % 1_000_000).try_into().ok()?))
+    });
+    duration.ok_or_else(|| BadDuration(text.into()))
 }
 
-/// Writes a span in the form that `parse` reads, parts of a millisecond dropped.
+/// Parses a duration in a request. As in Consul, it must fit Go's `time.Duration`, which ends at about 292 years.
+pub fn parse_request(text: &str) -> Option<Duration> {
+    let duration = (text.len() <= REQUEST_BYTES_MAX).then(|| parse(text).ok())??;
+    i64::try_from(duration.as_nanos()).is_ok().then_some(duration)
+}
+
+fn nanoseconds(text: &str) -> Option<u128> {
+    if text == "0" {
+        return Some(0);
+    }
+    let (mut total, mut rest) = parse_part(text)?;
+    while !rest.is_empty() {
+        let (part, after) = parse_part(rest)?;
+        (total, rest) = (total.checked_add(part)?, after);
+    }
+    Some(total)
+}
+
+/// Parses one number and its unit. Returns the nanoseconds and the remaining text.
+fn parse_part(text: &str) -> Option<(u128, &str)> {
+    let end = text.find(|character: char| !character.is_ascii_digit() && character != '.')?;
+    let (number, rest) = text.split_at(end);
+    let &(unit, mut scale) = UNITS.iter().find(|(unit, _)| rest.starts_with(unit))?;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+        return None;
+    }
+    let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
+    let mut total = u128::from(whole) * scale;
+    for digit in fraction.bytes() {
+        scale /= 10;
+        total += u128::from(digit - b'0') * scale;
+    }
+    Some((total, &rest[unit.len()..]))
+}
+
+/// Formats whole milliseconds and omits zero parts: `1h30m`, `150ms`.
 pub fn format(duration: Duration) -> String {
-    let mut rest = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let mut text = String::new();
-    for (unit, milliseconds) in UNITS.iter().rev() {
-        let number = rest / milliseconds;
-        rest %= milliseconds;
-        if number > 0 {
-            text.push_str(&format!("{number}{unit}"));
+    let (mut rest, mut text) = (duration.as_nanos(), String::new());
+    for (unit, scale) in UNITS.iter().rev().take_while(|(_, scale)| *scale >= 1_000_000) {
+        if rest >= *scale {
+            text.push_str(&format!("{}{unit}", rest / scale));
         }
+        rest %= scale;
     }
     if text.is_empty() { "0s".into() } else { text }
+}
+
+/// Formats whole seconds as Go does: `1h0m0s`.
+pub fn format_like_go(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, seconds) => format!("{seconds}s"),
+        (0, minutes, seconds) => format!("{minutes}m{seconds}s"),
+        (hours, minutes, seconds) => format!("{hours}h{minutes}m{seconds}s"),
+    }
 }
 
 #[cfg(test)]
@@ -46,19 +95,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_read_and_written_as_consul_does() {
-        for (text, milliseconds) in [("72h", 259_200_000), ("1h30m", 5_400_000), ("150ms", 150), ("1m500ms", 60_500)] {
-            assert_eq!(parse(text), Ok(Duration::from_millis(milliseconds)));
-            assert_eq!(format(Duration::from_millis(milliseconds)), text);
+    fn settings_and_requests_accept_gos_syntax() {
+        for (text, milliseconds) in [
+            ("72h", 259_200_000),
+            ("8760h0m0s", 31_536_000_000),
+            ("1.5h", 5_400_000),
+            ("1m500ms", 60_500),
+            (".5s", 500),
+            ("2000us", 2),
+            ("2000\u{b5}s", 2),
+            ("3000000ns", 3),
+            ("0", 0),
+            ("+5s", 5000),
+        ] {
+            assert_eq!(parse(text), Ok(Duration::from_millis(milliseconds)), "{text}");
+            assert_eq!(parse_request(text), parse(text).ok(), "{text}");
         }
-        assert_eq!((parse("0s"), format(Duration::ZERO)), (Ok(Duration::ZERO), "0s".into()));
     }
 
     #[test]
-    fn what_is_no_span_is_refused() {
-        for text in ["", "5", "h", "1.5h", "-1h", "1 h", "1h ", "1d", "99999999999999999999h", "18446744073709551615h"]
-        {
+    fn invalid_durations_are_rejected() {
+        let too_long = ["99999999999999999999h", "18446744073709551615h"];
+        for text in ["", "+", "5", "h", "-1h", "1 h", "1h ", "1d", "1..5h", ".s"].into_iter().chain(too_long) {
             assert_eq!(parse(text), Err(BadDuration(text.into())), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_requests_have_gos_limits() {
+        for text in ["9999999h", &"1h".repeat(REQUEST_BYTES_MAX)] {
+            assert!(parse(text).is_ok() && parse_request(text).is_none(), "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_are_formatted_as_in_consul() {
+        for text in ["72h", "1h30m", "150ms", "1m500ms", "0s"] {
+            assert_eq!(format(parse(text).unwrap()), text);
+        }
+        for text in ["1h0m0s", "30m5s", "7s"] {
+            assert_eq!(format_like_go(parse(text).unwrap()), text);
         }
     }
 }

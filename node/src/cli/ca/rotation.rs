@@ -1,7 +1,7 @@
 //! `carrack ca rotate|pause|resume|schedule`: the rotation of the root.
 
-use carrack_api::http::span;
 use carrack_authority::stable_text::FORCE_ACTIVATE;
+use carrack_base::config::duration;
 use clap::Args;
 use serde_json::{Map, Value, json};
 
@@ -235,7 +235,7 @@ pub(crate) async fn revoked_issuer_advice(client: &Client) -> Vec<String> {
 /// `carrack ca schedule`
 pub(crate) async fn schedule(period: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let is_none = matches!(period.trim().to_lowercase().as_str(), "off" | "none" | "never" | "")
-        || span::parse(period).is_some_and(|period| period.is_zero());
+        || duration::parse_request(period).is_some_and(|period| period.is_zero());
     let period = if is_none { "" } else { period };
     client.write(SCHEDULE, &json!({ "RotationPeriod": period })).await?;
     match (output.format(), period) {

@@ -16,6 +16,7 @@ use carrack_authority::{
     levels::WRITTEN_CONFIG,
     root::{Ca, NewRoot, Root, RootPhase},
     rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    time::span,
     x509::{
         CertificateFacts,
         supplied::{SuppliedError, is_same_root},
@@ -42,7 +43,6 @@ use crate::http::{
     error::HttpError,
     request::context::{Call, View},
     response::Answer,
-    span,
 };
 
 /// Consul's name of the provider whose root key the servers hold themselves; carrack's own is accepted beside it.
@@ -395,12 +395,12 @@ fn shape(state: &State, settings: Option<&Settings>) -> Result<Configuration, Ht
     let effective = Keys {
         csr_max_concurrent: config.csr_max_concurrent,
         csr_max_per_second: config.csr_max_per_second,
-        intermediate_cert_ttl: span::format(config.intermediate_ttl),
-        leaf_cert_ttl: span::format(config.leaf_ttl),
+        intermediate_cert_ttl: span(config.intermediate_ttl),
+        leaf_cert_ttl: span(config.leaf_ttl),
         private_key_bits: config.key_kind.consul_bits(),
         private_key_type: config.key_kind.consul_type(),
-        root_cert_ttl: span::format(config.root_ttl),
-        rotation_period: rotation_period.map(span::format),
+        root_cert_ttl: span(config.root_ttl),
+        rotation_period: rotation_period.map(span),
         outside: settings.map(shown).unwrap_or_default(),
     };
     let written = state.written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());

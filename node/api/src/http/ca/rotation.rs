@@ -11,7 +11,7 @@ use carrack_authority::{
     plan::partner_wait::partner_wait,
     root::{Ca, Root},
     rotation::{ACK_TIMEOUT, Rotation, RotationCause, RotationControl, RotationRequest, WantedRoot},
-    time::Timestamp,
+    time::{Timestamp, span},
     x509::{
         CertificateFacts,
         supplied::{can_bridge, is_below_another},
@@ -26,7 +26,6 @@ use super::revoked_issuers::key_id;
 use crate::http::{
     error::HttpError,
     request::{context::Call, json_fields::Fields, parameters::Parameters},
-    span,
 };
 
 /// Says that the next root may be without a bridge.
@@ -219,7 +218,7 @@ impl Wanted {
     fn partner_wait(&self, call: &Call, state: &State) -> Result<Option<String>, HttpError> {
         match partner_wait(state, RotationCause::Operator, call.now(), call.edge.context.polled_refresh_hint) {
             Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
-            wait => Ok(wait.map(span::format)),
+            wait => Ok(wait.map(span)),
         }
     }
 
@@ -280,7 +279,7 @@ pub fn is_bridged(
              LeafCertTTL first, or {flag} rotates nevertheless",
             active.made.id,
             active.made.not_after,
-            span::format(leaf_ttl)
+            span(leaf_ttl)
         )));
     }
     let can_bridge = |root| signs && !is_late && can_bridge(root);
@@ -436,7 +435,7 @@ pub(crate) async fn schedule(call: Call) -> Result<Response, HttpError> {
     fields.finish()?;
     let period = period.filter(|period| !period.is_zero());
     let view = call.committed_view().await?;
-    let shown = period.map_or_else(|| "none".into(), span::format);
+    let shown = period.map_or_else(|| "none".into(), span);
     log::warn!(
         period = shown,
         accessor = view.caller.accessor().map(log::display),

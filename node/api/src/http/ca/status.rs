@@ -16,13 +16,13 @@ use carrack_authority::{
     root::{Ca, Root, RootPhase},
     rotation::{LastRotation, Rotation, RotationCause, Standing},
     spiffe::Name,
-    time::Timestamp,
+    time::{Timestamp, span},
 };
 use carrack_daemon::{leader::rotate::ROTATE, server::issuance::service::halt_unknown};
 use serde::Serialize;
 
 use super::{compromise::waits, revoked_issuers::revoked_issuer_advice};
-use crate::http::{error::HttpError, login::unix::UNIX, operator::raft, request::context::Call, span};
+use crate::http::{error::HttpError, login::unix::UNIX, operator::raft, request::context::Call};
 
 /// The most leaves under a retired root among which those are looked for that nobody renews.
 const UNATTENDED_AMONG_MAX: u64 = 1000;
@@ -230,7 +230,7 @@ fn status(
         last_rotation: state.last_rotation().map(|last| ended(last)),
         taken_back: state.taken_back().map(|taken| ended(taken)),
         schedule_held: held(state).map(descriptions::held),
-        rotation_period: state.rotation_period().map(span::format),
+        rotation_period: state.rotation_period().map(span),
         roots: state.roots(Ca::Mesh).bundle().iter().map(|root| root_entry(state, root, now, &standings)).collect(),
         datacenters: datacenters(state, &standings, now),
         compromised_servers: state.compromised_servers().map(|server| compromised(state, server)).collect(),

@@ -14,6 +14,7 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
+use carrack_base::config::duration;
 use carrack_integrations::auth::kubernetes::KUBERNETES;
 use serde::Serialize;
 use serde_json::Value;
@@ -25,7 +26,6 @@ use crate::http::{
         context::{Call, View},
         json_fields::Fields,
     },
-    span,
 };
 
 /// The type whose tokens are verified by public keys.
@@ -74,7 +74,7 @@ impl MethodEntry {
             kind: method.kind.clone(),
             display_name: method.display_name.clone(),
             description: method.description.clone(),
-            max_token_ttl: method.max_token_ttl.map(span::in_full),
+            max_token_ttl: method.max_token_ttl.map(duration::format_like_go),
             token_locality: method.is_global.then_some("global"),
             namespace_rules: method.namespace_rules.iter().map(NamespaceRuleEntry::of).collect(),
             config: None,

@@ -4,10 +4,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::redacted::Given;
-use carrack_base::{config::rate, input_file};
+use carrack_base::{
+    config::{duration, rate},
+    input_file,
+};
 use serde_json::{Map, Value};
 
-use crate::http::{error::HttpError, span};
+use crate::http::error::HttpError;
 
 /// The fields of one object that were not taken yet.
 #[derive(Debug)]
@@ -135,7 +138,7 @@ impl Fields {
         let span = match self.take(name) {
             None => return Ok(None),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),
-            Some(Value::String(text)) => span::parse(&text),
+            Some(Value::String(text)) => duration::parse_request(&text),
             Some(Value::Number(number)) => number.as_u64().map(Duration::from_nanos),
             Some(_) => None,
         };

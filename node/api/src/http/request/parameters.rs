@@ -7,16 +7,13 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
 };
 use carrack_authority::{redacted::Given, spiffe::Name};
-use carrack_base::telemetry::prometheus_text::Form;
+use carrack_base::{config::duration, telemetry::prometheus_text::Form};
 use carrack_raft::ports::Entropy;
 use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::{
-    expression::Expression,
-    http::{error::HttpError, span},
-};
+use crate::{expression::Expression, http::error::HttpError};
 
 /// How long a blocking query waits if it does not say.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
@@ -153,10 +150,11 @@ impl Parameters {
             Some(text) => text.parse().map_err(|_| bad("Invalid index"))?,
             None => 0,
         };
-        let wait = read.text("wait").map(|text| span::parse(text).ok_or_else(|| bad("Invalid wait time")));
+        let wait = read.text("wait").map(|text| duration::parse_request(text).ok_or_else(|| bad("Invalid wait time")));
         read.wait = wait.transpose()?.map(|wait| wait.min(WAIT_MAX));
-        let max_stale =
-            read.text("max_stale").map(|text| span::parse(text).ok_or_else(|| bad("Invalid max_stale value")));
+        let max_stale = read
+            .text("max_stale")
+            .map(|text| duration::parse_request(text).ok_or_else(|| bad("Invalid max_stale value")));
         read.max_stale = max_stale.transpose()?;
         read.consistency = read.read_consistency()?;
         read.hash = read.text("hash").map(str::to_owned);

@@ -10,9 +10,10 @@ use carrack_authority::{
     redacted::Given,
     root::Ca,
     spiffe::{Identity, SpiffeId},
-    time::Timestamp,
+    time::{Timestamp, span},
     x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
 };
+use carrack_base::config::duration;
 use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
 use serde::Serialize;
 use serde_json::Value;
@@ -21,7 +22,6 @@ use super::{
     super::{
         error::HttpError,
         request::{context::Call, json_fields::Fields},
-        span,
     },
     advice::refused,
     chain::up_to_root,
@@ -82,7 +82,7 @@ impl Asked {
     fn warnings(&self, issued: &Issued, facts: &CertificateFacts, now: Timestamp) -> Vec<String> {
         let given = issued.issuance.not_after.since(now) + Duration::from_secs(1);
         let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
-            let (asked, end) = (span::format(ttl), issued.issuance.not_after);
+            let (asked, end) = (span(ttl), issued.issuance.not_after);
             format!("the ttl {asked} is longer than certificates live here (LeafCertTTL): this one ends at {end}")
         });
         let is_given = |name: &String| {
@@ -107,7 +107,7 @@ fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
         Value::String(text) => match (text.parse(), text.strip_suffix('d').map(str::parse)) {
             (Ok(seconds), _) => Some(Duration::from_secs(seconds)),
             (_, Some(Ok(days))) => DAY.checked_mul(days),
-            _ => span::parse(text),
+            _ => duration::parse_request(text),
         },
         _ => None,
     };

@@ -7,10 +7,8 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::FORCE_ACTIVATE,
     state::Depends,
-    time::Timestamp,
+    time::{Timestamp, span},
 };
-
-use crate::http::span;
 
 /// Where a rotation is.
 pub(super) fn phase(state: &State, rotation: &Rotation, next: &Next) -> &'static str {
@@ -46,7 +44,7 @@ pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> Strin
             format!("partners (federated trust domains) have until {until} to fetch the new root")
         }
         Waits::Decision => {
-            let waited = span::format(rotation.ack_timeout);
+            let waited = span(rotation.ack_timeout);
             format!(
                 "it has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` continues without the agents and servers that do not have \
                  the new root yet; they rely on the bridge"

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::redacted::Given;
 use carrack_base::{
+    config::duration,
     jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
     keys::public::{blocks, expect_public},
 };
@@ -11,7 +12,7 @@ use carrack_integrations::auth::endpoint::Remote;
 use serde_json::Value;
 
 use super::{JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
-use crate::http::{error::HttpError, request::json_fields::Fields, span};
+use crate::http::{error::HttpError, request::json_fields::Fields};
 
 /// Consul's default for `ExpirationLeeway` and `NotBeforeLeeway`.
 const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);
@@ -92,7 +93,7 @@ fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<
         Value::String(text) if text == "-1" => return Ok(Duration::ZERO),
         Value::String(text) => {
             let magnitude = text.strip_prefix('-');
-            span::parse(magnitude.unwrap_or(&text)).map(|duration| (magnitude.is_some(), duration))
+            duration::parse_request(magnitude.unwrap_or(&text)).map(|duration| (magnitude.is_some(), duration))
         }
         Value::Number(number) => number.as_f64().and_then(|nanoseconds| {
             Some((nanoseconds < 0.0, Duration::try_from_secs_f64(nanoseconds.abs() / 1e9).ok()?))
