@@ -2,6 +2,7 @@
 
 pub mod acl;
 pub mod agent;
+pub mod backoff;
 pub mod ca_config;
 pub mod clock;
 pub mod command;

@@ -8,6 +8,7 @@ use std::{
 
 use carrack_authority::{
     Command, State,
+    backoff::Backoff,
     federation::{Change, Cursor, Datacenter, DatacenterFacts, Followed, Table},
     id::{FeatureLevel, NodeId, Revision},
     issuer::SignedIssuer,
@@ -96,16 +97,21 @@ pub struct Verdict {
 }
 
 /// When something that failed is tried again.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Retry {
-    pause: Duration,
+    backoff: Backoff,
     at: Option<Instant>,
+}
+
+impl Default for Retry {
+    fn default() -> Self {
+        Self { backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX), at: None }
+    }
 }
 
 impl Retry {
     fn failed(&mut self, now: Instant) {
-        self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.at = Some(now + self.pause);
+        self.at = Some(now + self.backoff.next_delay());
     }
 
     fn is_due(&self, now: Instant) -> bool {

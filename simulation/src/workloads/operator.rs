@@ -6,8 +6,7 @@ mod theft;
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_api::http::span;
-use carrack_authority::{issuer::IssuerPhase, root::Ca, x509::pem};
+use carrack_authority::{issuer::IssuerPhase, root::Ca, time::span, x509::pem};
 use carrack_daemon::server::enroll::{
     agent_token::AgentTokenText,
     federation_token::FederationTokenText,
@@ -472,7 +471,7 @@ impl Operator {
     }
 
     async fn set_leaf_life(&mut self, datacenter: usize, life: Duration, deadline: Instant) -> Result<(), String> {
-        self.configure(datacenter, "LeafCertTTL", json!(span::format(life)), deadline).await
+        self.configure(datacenter, "LeafCertTTL", json!(span(life)), deadline).await
     }
 
     /// So many requests at once, each on a connection of its own; what is refused for its number says so.

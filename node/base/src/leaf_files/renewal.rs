@@ -4,6 +4,7 @@
 use std::{error::Error, sync::Arc, time::Duration};
 
 use carrack_authority::{
+    backoff::Backoff,
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
@@ -28,9 +29,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest such pause.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The first pause after which a program is told again that did not hear; it doubles. The leaf that it has may end before the next renewal.
-const TELL_AGAIN_MIN: Duration = Duration::from_secs(60);
-/// The longest such pause.
-const TELL_AGAIN_MAX: Duration = Duration::from_secs(3600);
+const TELL_AGAIN: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// The least time between two tellings, while the files change at once: HAProxy misses a signal that comes while it still begins anew.
 const TELL_APART: Duration = Duration::from_secs(10);
 /// The longest password file.
@@ -78,7 +77,7 @@ pub struct KeptFiles {
 #[derive(Clone, Copy)]
 struct TellAgain {
     at: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl KeptFiles {
@@ -103,7 +102,7 @@ impl KeptFiles {
             Err(error) => return error.into(),
         };
         let mut until = self.end_of_files();
-        let (mut again, mut pause) = (None::<TellAgain>, PAUSE_MIN);
+        let (mut again, mut backoff) = (None::<TellAgain>, Backoff::new(PAUSE_MIN, PAUSE_MAX));
         let (mut unwritten, mut told_at) = (None, None::<Instant>);
         loop {
             let next = match again {
@@ -134,14 +133,15 @@ impl KeptFiles {
                     let (service, place) = (&self.settings.service, self.settings.directory.display());
                     log::info!("the files of {service} in {place} are new: its leaf is valid until {not_after}");
                     self.troubles.set(&self.settings.directory, Of::Files, None);
-                    (until, is_patient, pause) = (Some(not_after), true, PAUSE_MIN);
+                    (until, is_patient) = (Some(not_after), true);
+                    backoff.reset();
                     let at = told_at.map_or_else(Instant::now, |told_at| told_at + TELL_APART);
-                    again = Some(TellAgain { at, pause: TELL_AGAIN_MIN / 2 });
+                    again = Some(TellAgain { at, backoff: TELL_AGAIN });
                 }
                 Err(error) if is_patient || matches!(error, KeepError::Feed(_)) => {
+                    let pause = backoff.next_delay();
                     self.say_that_files_stay(&error, until, pause);
                     sleep(pause / 2 + up_to_half(pause, &*self.entropy)).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
                 }
                 Err(error) => return error,
             }
@@ -180,7 +180,8 @@ impl KeptFiles {
             self.troubles.set(directory, Of::Program, None);
             return None;
         };
-        let pause = again.map_or(TELL_AGAIN_MIN, |again| (again.pause * 2).min(TELL_AGAIN_MAX));
+        let mut backoff = again.map_or(TELL_AGAIN, |again| again.backoff);
+        let pause = backoff.next_delay();
         let trouble = format!(
             "the program that reads the files of {} in {} was not notified of the new ones: {}",
             self.settings.service,
@@ -189,7 +190,7 @@ impl KeptFiles {
         );
         log::error!("{trouble}; it is notified again in {} s", pause.as_secs());
         self.troubles.set(directory, Of::Program, Some(trouble));
-        Some(TellAgain { at: Instant::now() + pause, pause })
+        Some(TellAgain { at: Instant::now() + pause, backoff })
     }
 
     fn say_that_files_stay(&self, error: &(dyn Error + 'static), until: Option<Timestamp>, pause: Duration) {

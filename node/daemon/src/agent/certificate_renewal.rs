@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
+    backoff::Backoff,
     id::KeyId,
     plan::renew::renew_at,
     root::RootPhase,
@@ -52,7 +53,7 @@ impl OwnCertificateTask {
     pub async fn run(&self) {
         let mut bundles = self.followed.bundles();
         let mut spread = jitter::spread(&*self.entropy);
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let kept = self.directory.credential(&*self.key_maker);
         let mut root = kept.ok().and_then(|kept| root_of(&kept.chain_pem));
         // When it was seen first that the root above it is left.
@@ -71,7 +72,8 @@ impl OwnCertificateTask {
             match self.renew().await {
                 Ok(chain_pem) => {
                     root = root_of(&chain_pem);
-                    (spread, left_at, pause) = (jitter::spread(&*self.entropy), None, PAUSE_MIN);
+                    (spread, left_at) = (jitter::spread(&*self.entropy), None);
+                    backoff.reset();
                     let now = self.followed.now();
                     let facts = self.shown.facts().filter(|facts| in_time(facts, spread) <= now);
                     rests_until = facts.map_or(Timestamp::EPOCH, |facts| now.plus(facts.not_after.since(now) / 2));
@@ -79,8 +81,7 @@ impl OwnCertificateTask {
                 }
                 Err(error) => {
                     log::warn!(error = %carrack_raft::error_chain::describe(&*error), "the agent's own certificate could not be renewed; it is tried again");
-                    sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    sleep(backoff.next_delay()).await;
                 }
             }
         }

@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{acl::AccessorId, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name, time::Timestamp};
+use carrack_authority::{
+    acl::AccessorId, backoff::Backoff, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name, time::Timestamp,
+};
 use carrack_base::{
     log,
     telemetry::{
@@ -388,7 +390,7 @@ impl Slot {
     /// After a failure: later, doubled each time, and spread over half of the pause.
     fn postpone(&self, now: Timestamp, spread: u8) {
         self.change_plan(|plan| {
-            let pause = BACKOFF_MIN.saturating_mul(1 << plan.failures.min(16)).min(BACKOFF_MAX);
+            let pause = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(plan.failures);
             plan.failures += 1;
             plan.renew_at = now.plus(pause / 2 + pause / 2 / u32::from(u8::MAX) * u32::from(spread));
         });

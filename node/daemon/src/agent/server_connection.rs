@@ -14,6 +14,7 @@ use std::{
 
 use carrack_authority::{
     acl::token::secret_digest,
+    backoff::Backoff,
     id::{FeatureLevel, Revision},
     intention::bounds::DESTINATION_BYTES_MAX,
     key::Der,
@@ -204,7 +205,7 @@ impl Link {
 
     /// Follows a server, and another one when that is over, until the future is dropped.
     pub async fn run(&self) {
-        let (mut pause, mut logged_refusal) = (PAUSE_MIN, String::new());
+        let (mut backoff, mut logged_refusal) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), String::new());
         loop {
             let (mut troubles, mut behind) = (Vec::new(), Vec::new());
             let (mut is_any_there, mut has_any_expired) = (false, false);
@@ -248,7 +249,8 @@ impl Link {
                 });
                 self.followed.lose(troubles.join("; "));
                 if began.elapsed() > SILENT_MAX && behind.is_empty() {
-                    (pause, troubles) = (PAUSE_MIN, Vec::new());
+                    backoff.reset();
+                    troubles.clear();
                 }
             }
             if let Some(newest) = behind.iter().max().filter(|_| behind.len() == servers.len()) {
@@ -265,8 +267,7 @@ impl Link {
                 troubles.push(ELSEWHERE.into());
             }
             self.followed.lose(troubles.join("; "));
-            sleep(self.spread(pause)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(self.spread(backoff.next_delay())).await;
         }
     }
 

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use carrack_authority::backoff::Backoff;
 use carrack_base::{
     log,
     network::relay::{BoxedRelayStream, RelayNetwork},
@@ -78,7 +79,7 @@ struct Health {
     /// The value of `State::picks` when the address was last chosen.
     picked: u64,
     /// Set while the address is down: the time of the next retry, and the current backoff.
-    down: Option<(Instant, Duration)>,
+    down: Option<(Instant, Backoff)>,
 }
 
 struct State {
@@ -108,9 +109,8 @@ impl State {
         let health = self.health.entry(address).or_default();
         health.picked = self.picks;
         // This connection is the retry. The others keep skipping the address unless it succeeds.
-        if let Some((_, backoff)) = health.down.filter(|(retry_at, _)| now >= *retry_at) {
-            let backoff = (backoff * 2).min(BACKOFF_MAX);
-            health.down = Some((now + backoff, backoff));
+        if let Some((_, mut backoff)) = health.down.filter(|(retry_at, _)| now >= *retry_at) {
+            health.down = Some((now + backoff.next_delay(), backoff));
         }
         Some(address)
     }
@@ -215,7 +215,8 @@ impl Endpoints {
     fn mark_down(&self, address: SocketAddr, reason: &str) {
         let mut state = self.lock();
         let Some(health) = state.health.get_mut(&address).filter(|health| health.down.is_none()) else { return };
-        health.down = Some((Instant::now() + BACKOFF_MIN, BACKOFF_MIN));
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        health.down = Some((Instant::now() + backoff.next_delay(), backoff));
         drop(state);
         if self.selection == Selection::RoundRobin {
             log::warn!(%address, reason, "an upstream address is down; the proxy prefers other addresses and retries it later");

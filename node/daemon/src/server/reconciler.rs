@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{Command, Outcome, WatchKey};
+use carrack_authority::{Command, Outcome, WatchKey, backoff::Backoff};
 use carrack_base::log;
 use carrack_raft::{AppliedState, Leadership, Replica, error_chain::describe};
 use futures::future::{BoxFuture, FutureExt, select_all};
@@ -158,7 +158,7 @@ async fn wait_for_turn(task: &dyn Task, replica: &Replica) {
 
 /// Steps until leadership is lost; a task that runs everywhere steps for ever.
 async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     while task.runs() == Runs::Everywhere || leads(replica) {
         let seen = replica.state();
         let result = match observe(task, replica).await {
@@ -168,7 +168,7 @@ async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
         let pause = match result {
             Ok(step) => {
                 troubles.set(task.name(), task.lasting_errors());
-                backoff = BACKOFF_MIN;
+                backoff.reset();
                 match step {
                     Step::Acted => continue,
                     Step::Idle(pause) => pause,
@@ -180,8 +180,7 @@ async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
                     log::warn!(task = task.name(), error = %text, "a task failed and is tried again");
                 }
                 troubles.set(task.name(), Some(text));
-                let (failed_at, pause) = (Instant::now(), backoff);
-                backoff = (backoff * 2).min(BACKOFF_MAX);
+                let (failed_at, pause) = (Instant::now(), backoff.next_delay());
                 wait_for_change(task, replica, &seen, pause).await;
                 let is_about_another = |key| replica.state().state.modified(&key) != seen.state.modified(&key);
                 if task.troubled_by().is_some_and(is_about_another) {

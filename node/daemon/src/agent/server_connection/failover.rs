@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use carrack_authority::backoff::Backoff;
 use carrack_base::log;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, transport::Channel};
@@ -28,7 +29,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(super) struct SearchBackoff {
     next_search_at: Option<Instant>,
-    delay: Duration,
+    /// Searches since the last successful one, including that one.
+    searches: u32,
 }
 
 impl Link {
@@ -59,8 +61,10 @@ impl Link {
             return Err(failure);
         }
         let found = timeout_at(deadline, self.find_signer(&followed.server, &send)).await.ok().flatten();
-        backoff.delay = if found.is_some() { BACKOFF_MIN } else { (backoff.delay * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
-        backoff.next_search_at = Some(Instant::now() + self.spread(backoff.delay));
+        let earlier = if found.is_some() { 0 } else { backoff.searches };
+        backoff.searches = earlier.saturating_add(1);
+        let delay = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(earlier);
+        backoff.next_search_at = Some(Instant::now() + self.spread(delay));
         let Some((signer, response)) = found else { return Err(failure) };
         self.fail_over(&followed.server, signer, &failure);
         Ok(response)

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{WatchKey, plan::renew::LOOK_AGAIN};
+use carrack_authority::{WatchKey, backoff::Backoff, plan::renew::LOOK_AGAIN};
 use carrack_base::log;
 use carrack_raft::{AppliedState, error_chain::chain_of};
 use futures::future::{BoxFuture, FutureExt};
@@ -64,7 +64,7 @@ impl Task for JwtKeyTask {
             } else {
                 log::debug!(%error, "cannot publish this server's next JWT key");
             }
-            Ok(Step::Idle(RETRY_MIN.saturating_mul(2_u32.saturating_pow(earlier)).min(RETRY_MAX)))
+            Ok(Step::Idle(Backoff::new(RETRY_MIN, RETRY_MAX).delay_after(earlier)))
         }
         .boxed()
     }
