@@ -21,8 +21,7 @@ use carrack_base::{
 use carrack_daemon::server::{
     ServerPorts,
     enroll::{
-        federation_token::{FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token},
-        join_token::{JOIN_TOKEN_TTL_DEFAULT, create_join_token},
+        federation_token::create_federation_token, join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT,
     },
 };
 use carrack_raft::ports::{Fatal, WallClock};
@@ -161,7 +160,7 @@ impl Datacenter {
     ) -> anyhow::Result<Self> {
         let context = primary.places[0].running().context();
         let datacenter = Name::parse("datacenter", name)?;
-        let token = create_federation_token(context, datacenter, FEDERATION_TOKEN_TTL_DEFAULT).await?.0;
+        let token = create_federation_token(context, datacenter, TOKEN_TTL_DEFAULT).await?.0;
         let settings = settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
         Self::begin(size, name, settings, Start::BootstrapSecondary(token)).await
     }
@@ -183,7 +182,7 @@ impl Datacenter {
     pub async fn add(&mut self, name: &str) -> anyhow::Result<()> {
         let mut place = Place::new(name, &self.name, &self.settings, self.directory.path());
         let first = self.places[0].running().context();
-        let token = create_join_token(first, Name::parse("node name", name)?, JOIN_TOKEN_TTL_DEFAULT, None).await?.0;
+        let token = create_join_token(first, Name::parse("node name", name)?, TOKEN_TTL_DEFAULT, None).await?.0;
         place.start(Start::Join(token)).await?;
         self.places.push(place);
         self.wait_until_all_issue().await

@@ -11,9 +11,7 @@ use std::{io::Write, path::PathBuf, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::config::ConfigError;
-use carrack_daemon::server::enroll::{
-    agent_token::CreateAgentTokenError, federation_token::CreateFederationTokenError, join_token::CreateJoinTokenError,
-};
+use carrack_daemon::server::enroll::one_time_token::CreateTokenError;
 use carrack_startup::{AgentStartError, StartError};
 use tokio::time::Instant;
 
@@ -76,7 +74,7 @@ pub enum DevError {
         /// For which.
         name: String,
         /// Why.
-        source: CreateJoinTokenError,
+        source: CreateTokenError,
     },
     /// A federation token was not made.
     #[error("no federation token was made for datacenter {name}")]
@@ -84,7 +82,7 @@ pub enum DevError {
         /// For which.
         name: Name,
         /// Why.
-        source: CreateFederationTokenError,
+        source: CreateTokenError,
     },
     /// An agent token was not made.
     #[error("no token was made for the agent of datacenter {name}")]
@@ -92,7 +90,7 @@ pub enum DevError {
         /// For which.
         name: Name,
         /// Why.
-        source: CreateAgentTokenError,
+        source: CreateTokenError,
     },
     /// An agent did not start.
     #[error("the agent of datacenter {name} did not start")]

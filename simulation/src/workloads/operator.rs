@@ -8,9 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{issuer::IssuerPhase, root::Ca, time::span, x509::pem};
 use carrack_daemon::server::enroll::{
-    agent_token::AgentTokenText,
-    federation_token::FederationTokenText,
-    join_token::{JOIN_TOKEN_TTL_DEFAULT, JoinTokenText},
+    agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
+    one_time_token::TOKEN_TTL_DEFAULT,
 };
 use carrack_integrations::provider::builtin::BUILTIN;
 use futures::future::join_all;
@@ -310,7 +309,7 @@ impl Operator {
         let (what, bytes, text) = ("a join token".to_owned(), token.secret.to_vec(), token.expose_text().to_string());
         self.shared.saw(Seen::Told(Told::SecretLearnt { what, bytes, text }));
         self.shared.order(Order::Wipe(server.host.clone()));
-        let ends_at = self.shared.log_time(server.datacenter).map(|now| now.plus(JOIN_TOKEN_TTL_DEFAULT));
+        let ends_at = self.shared.log_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
         server.will_join(token.clone(), ends_at);
         self.shared.order(Order::Start(server.host.clone()));
         let deadline = Instant::now() + JOINED_WITHIN * self.shared.scenario.slowness();

@@ -18,6 +18,7 @@ use carrack_authority::{
     },
 };
 use carrack_daemon::server::{
+    enroll::one_time_token::CreateTokenError,
     error_reason::{ERROR_REASON, ErrorReason},
     issuance::service,
 };
@@ -160,6 +161,17 @@ impl Unread {
     /// Of a request that has just come.
     pub fn of(request: &Request) -> Self {
         Self(request.version() < Version::HTTP_2 && !request.body().is_end_stream())
+    }
+}
+
+impl From<CreateTokenError> for HttpError {
+    fn from(error: CreateTokenError) -> Self {
+        match error {
+            CreateTokenError::BadTtl { .. } | CreateTokenError::BadAddress(_) => Self::BadRequest(error.to_string()),
+            CreateTokenError::NoServerCa | CreateTokenError::NoWan => Self::Unavailable(error.to_string()),
+            CreateTokenError::Propose(error) => super::request::context::of_proposal(error),
+            CreateTokenError::Rejected(rejection) => rejection.into(),
+        }
     }
 }
 

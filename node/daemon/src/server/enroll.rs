@@ -7,4 +7,5 @@ pub(crate) mod first_contact;
 pub mod join;
 pub mod join_primary;
 pub mod join_token;
+pub mod one_time_token;
 pub mod token_format;

@@ -6,17 +6,14 @@ use axum::response::Response;
 use carrack_authority::{Command, State, WatchKey, id::Digest, levels::readers::Reader, redacted::Given, spiffe::Name};
 use carrack_daemon::server::{
     agent_feed::connections::ConnectedAgent,
-    enroll::agent_token::{AGENT_TOKEN_TTL_DEFAULT, CreateAgentTokenError, create_agent_token},
+    enroll::{agent_token::create_agent_token, one_time_token::TOKEN_TTL_DEFAULT},
 };
 use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::http::{
     error::HttpError,
-    request::{
-        context::{Call, of_proposal},
-        json_fields::Fields,
-    },
+    request::{context::Call, json_fields::Fields},
 };
 
 /// The most agents in one answer: the bound of its bytes.
@@ -38,7 +35,7 @@ struct AgentTokenEntry<'a> {
 pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the agent token", &call.body)?;
     let name = fields.some_text("NodeName")?;
-    let ttl: Duration = fields.span("TTL")?.unwrap_or(AGENT_TOKEN_TTL_DEFAULT);
+    let ttl: Duration = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     fields.finish()?;
     let name =
         name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: an agent token is for one host".into()))?;
@@ -57,7 +54,7 @@ pub(crate) async fn agent_token(call: &Call, name: Name, ttl: Duration) -> Resul
         )
     });
     let made = create_agent_token(&call.edge.context, name, ttl).await;
-    let (token, expires_at) = made.map_err(of_agent_token)?;
+    let (token, expires_at) = made?;
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack agent --join {}", *text));
     let entry = AgentTokenEntry {
@@ -68,15 +65,6 @@ pub(crate) async fn agent_token(call: &Call, name: Name, ttl: Duration) -> Resul
         warning,
     };
     Ok(call.json(&entry)?.with_secret().into_response())
-}
-
-fn of_agent_token(error: CreateAgentTokenError) -> HttpError {
-    match error {
-        CreateAgentTokenError::BadTtl(_) => HttpError::BadRequest(error.to_string()),
-        CreateAgentTokenError::NotBegun => HttpError::Unavailable(error.to_string()),
-        CreateAgentTokenError::Propose(error) => of_proposal(error),
-        CreateAgentTokenError::Rejected(rejection) => rejection.into(),
-    }
 }
 
 #[derive(Serialize)]

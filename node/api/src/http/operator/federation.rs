@@ -16,8 +16,9 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::config::{UNLIMITED, duration};
-use carrack_daemon::server::enroll::federation_token::{
-    CreateFederationTokenError, ExternalAddresses, FEDERATION_TOKEN_TTL_DEFAULT, create_federation_token_via,
+use carrack_daemon::server::enroll::{
+    federation_token::{ExternalAddresses, create_federation_token_via},
+    one_time_token::TOKEN_TTL_DEFAULT,
 };
 use carrack_federation::{
     ports::WanError,
@@ -29,10 +30,7 @@ use zeroize::Zeroizing;
 use super::raft;
 use crate::http::{
     error::HttpError,
-    request::{
-        context::{Call, of_proposal},
-        json_fields::Fields,
-    },
+    request::{context::Call, json_fields::Fields},
 };
 
 /// The most hidden tokens that are shown: a person looks at a few, and mends their cause.
@@ -379,7 +377,7 @@ struct FederationTokenEntry<'a> {
 pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the federation token", &call.body)?;
     let name = fields.some_text("Datacenter")?;
-    let ttl: Duration = fields.span("TTL")?.unwrap_or(FEDERATION_TOKEN_TTL_DEFAULT);
+    let ttl: Duration = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     let external =
         ExternalAddresses { grpc: fields.texts("ExternalAddresses")?, wan: fields.texts("ExternalWanAddresses")? };
     fields.finish()?;
@@ -389,7 +387,7 @@ pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     call.committed_view().await?;
     let made = create_federation_token_via(&call.edge.context, name, ttl, &external).await;
-    let (token, expires_at) = made.map_err(of_federation_token)?;
+    let (token, expires_at) = made?;
     let text = token.expose_text();
     let datacenter = token.datacenter.to_string();
     let command = Zeroizing::new(format!(
@@ -399,19 +397,6 @@ pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
     let entry =
         FederationTokenEntry { token: &text, datacenter, expires_at: expires_at.to_string(), command: &command };
     Ok(call.json(&entry)?.with_secret().into_response())
-}
-
-fn of_federation_token(error: CreateFederationTokenError) -> HttpError {
-    match error {
-        CreateFederationTokenError::BadTtl(_) | CreateFederationTokenError::BadAddress(_) => {
-            HttpError::BadRequest(error.to_string())
-        }
-        CreateFederationTokenError::NotBegun | CreateFederationTokenError::NoWan => {
-            HttpError::Unavailable(error.to_string())
-        }
-        CreateFederationTokenError::Propose(error) => of_proposal(error),
-        CreateFederationTokenError::Rejected(rejection) => rejection.into(),
-    }
 }
 
 /// `DELETE /v1/carrack/federation/{datacenter}`

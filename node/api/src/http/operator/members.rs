@@ -7,7 +7,7 @@ use carrack_authority::{Command, State, WatchKey, id::NodeId, member::Member, re
 use carrack_base::log;
 use carrack_daemon::server::{
     cluster::quorum_check::Staying,
-    enroll::join_token::{CreateJoinTokenError, JOIN_TOKEN_TTL_DEFAULT, create_join_token},
+    enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ use super::{raft, replica_status::Standing};
 use crate::http::{
     error::HttpError,
     request::{
-        context::{Call, View, of_proposal},
+        context::{Call, View},
         json_fields::Fields,
     },
 };
@@ -147,14 +147,14 @@ struct JoinTokenEntry<'a> {
 pub(crate) async fn make_join_token(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the join token", &call.body)?;
     let name = fields.some_text("NodeName")?;
-    let ttl = fields.span("TTL")?.unwrap_or(JOIN_TOKEN_TTL_DEFAULT);
+    let ttl = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     fields.finish()?;
     let name =
         name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: a join token is for one server".into()))?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let maker = call.committed_view().await?.caller.accessor();
     let made = create_join_token(&call.edge.context, name, ttl, maker).await;
-    let (token, expires_at) = made.map_err(of_join_token)?;
+    let (token, expires_at) = made?;
     let accessor = maker.map(|maker| maker.to_string()).unwrap_or_default();
     log::warn!(
         node = %Given::new(token.node_name.as_str()), %expires_at, accessor,
@@ -169,13 +169,4 @@ pub(crate) async fn make_join_token(call: Call) -> Result<Response, HttpError> {
         command: &command,
     };
     Ok(call.json(&entry)?.with_secret().into_response())
-}
-
-fn of_join_token(error: CreateJoinTokenError) -> HttpError {
-    match error {
-        CreateJoinTokenError::BadTtl(_) => HttpError::BadRequest(error.to_string()),
-        CreateJoinTokenError::NotBegun => HttpError::Unavailable(error.to_string()),
-        CreateJoinTokenError::Propose(error) => of_proposal(error),
-        CreateJoinTokenError::Rejected(rejection) => rejection.into(),
-    }
 }

@@ -6,20 +6,20 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use carrack_authority::{
-    Command, Rejection,
+    Command,
     acl::token::agent_secret_digest,
     agent::{AGENT_TOKEN_TTL_MAX, AgentToken},
     id::{Digest, Revision},
-    root::Ca,
     spiffe::{Name, TrustDomain},
-    time::{Timestamp, span},
+    time::Timestamp,
 };
-use carrack_raft::ProposeError;
-use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::token_format::{BadToken, SECRET_BYTES, TokenKind, TokenParts, TokenSecret};
-use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
+use super::{
+    one_time_token::{CreateTokenError, NewToken, commit},
+    token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
+};
+use crate::server::context::Context;
 
 const KIND: TokenKind =
     TokenKind { kind: "agent", prefix: "carrack-agent-1.", command: "carrack token agent --node <name>" };
@@ -80,52 +80,32 @@ impl FromStr for AgentTokenText {
     }
 }
 
-pub const AGENT_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
-
-#[derive(Debug, thiserror::Error)]
-pub enum CreateAgentTokenError {
-    #[error("an agent token lives from 1s to {}, got {}", span(AGENT_TOKEN_TTL_MAX), span(*.0))]
-    BadTtl(Duration),
-    #[error("this datacenter has no server CA yet: see `carrack status`")]
-    NotBegun,
-    #[error("the agent token could not be recorded")]
-    Propose(#[from] ProposeError),
-    #[error(transparent)]
-    Rejected(#[from] Rejection),
-}
-
 /// Creates an agent token for one host, and returns its text and when it expires.
 pub async fn create_agent_token(
     context: &Context,
     node: Name,
     ttl: Duration,
-) -> Result<(AgentTokenText, Timestamp), CreateAgentTokenError> {
-    if ttl < Duration::from_secs(1) || ttl > AGENT_TOKEN_TTL_MAX {
-        return Err(CreateAgentTokenError::BadTtl(ttl));
-    }
+) -> Result<(AgentTokenText, Timestamp), CreateTokenError> {
     let applied = context.replica.state();
-    let root = applied.state.roots(Ca::Server).active().cloned().ok_or(CreateAgentTokenError::NotBegun)?;
-    let mut secret = Zeroizing::new([0; SECRET_BYTES]);
-    context.entropy.fill(&mut *secret);
+    let NewToken { secret, pin, addresses, expires_at } =
+        NewToken::generate(context, &applied.state, KIND, ttl, AGENT_TOKEN_TTL_MAX)?;
     let text = AgentTokenText {
         secret,
-        pin: root.made.certificate.digest(),
-        addresses: applied.state.members().map(|member| member.addresses.grpc.clone()).collect(),
+        pin,
+        addresses,
         trust_domain: context.identity.trust_domain.clone(),
         datacenter: context.identity.datacenter.clone(),
         node: node.clone(),
     };
-    let expires_at = context.replica.log_time().plus(ttl);
     let (secret, created) = (text.digest(), Revision::default());
     let token = AgentToken { secret, node, expires_at, consumed: None, created };
-    let deadline = Instant::now() + PROPOSE_WITHIN;
-    context.replica.propose(Command::CreateAgentToken(token), deadline).await?.outcome.accepted()?;
+    commit(context, Command::CreateAgentToken(token)).await?;
     Ok((text, expires_at))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::token_format::SECRET_BYTES, *};
 
     #[test]
     fn a_token_survives_its_text_and_shows_no_secret() {

@@ -6,25 +6,24 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use carrack_authority::{
-    Command, Rejection,
+    Command,
     acl::token::federation_secret_digest,
     federation::{Datacenter, FEDERATION_TOKEN_TTL_MAX, FederationToken, WAN_ADDRESSES_MAX},
     id::{Digest, Revision},
     redacted::Given,
-    root::Ca,
     spiffe::{Name, TrustDomain},
-    time::{Timestamp, span},
+    time::Timestamp,
 };
 use carrack_base::config::HostPort;
-use carrack_raft::ProposeError;
-use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::token_format::{BadToken, SECRET_BYTES, TokenKind, TokenParts, TokenSecret};
+use super::{
+    one_time_token::{CreateTokenError, NewToken, commit},
+    token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
+};
 use crate::server::{
     context::Context,
     federation::wan::nat::{merge, with_hosts_of},
-    reconciler::PROPOSE_WITHIN,
 };
 
 /// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they cannot dial.
@@ -106,34 +105,6 @@ impl FromStr for FederationTokenText {
     }
 }
 
-/// The life of a federation token when none is asked for.
-pub const FEDERATION_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
-
-/// A federation token could not be made.
-#[derive(Debug, thiserror::Error)]
-pub enum CreateFederationTokenError {
-    /// The life is out of its bounds.
-    #[error("a federation token lives from 1s to {}, got {}", span(FEDERATION_TOKEN_TTL_MAX), span(*.0))]
-    BadTtl(Duration),
-    /// An external address is invalid, or there are too many.
-    #[error("{0}")]
-    BadAddress(String),
-    /// The datacenter has not begun.
-    #[error("this datacenter has no server CA yet: see `carrack status`")]
-    NotBegun,
-    /// No server of this datacenter listens for others.
-    #[error(
-        "no server of this datacenter listens for other datacenters: set `listen.wan` on at least one, and restart it"
-    )]
-    NoWan,
-    /// The log could not be asked.
-    #[error("the federation token could not be recorded")]
-    Propose(#[from] ProposeError),
-    /// The state refuses it.
-    #[error(transparent)]
-    Rejected(#[from] Rejection),
-}
-
 /// The addresses at which a new datacenter reaches a primary behind NAT, each as `HOST[:PORT]`. The default port is the advertised one.
 #[derive(Clone, Debug, Default)]
 pub struct ExternalAddresses {
@@ -144,10 +115,10 @@ pub struct ExternalAddresses {
 }
 
 /// Validates `given`, and completes each address that has no port with the ports of `advertised`.
-fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, CreateFederationTokenError> {
+fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, CreateTokenError> {
     if given.len() > WAN_ADDRESSES_MAX {
         let text = format!("{} external addresses are given, but the limit is {WAN_ADDRESSES_MAX}", given.len());
-        return Err(CreateFederationTokenError::BadAddress(text));
+        return Err(CreateTokenError::BadAddress(text));
     }
     let mut resolved = Vec::new();
     for text in given {
@@ -158,7 +129,7 @@ fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, Creat
             _ => {
                 let text =
                     format!("the external address `{}` is invalid: expected HOST or HOST:PORT", Given::new(text));
-                return Err(CreateFederationTokenError::BadAddress(text));
+                return Err(CreateTokenError::BadAddress(text));
             }
         }
     }
@@ -170,7 +141,7 @@ pub async fn create_federation_token(
     context: &Context,
     datacenter: Name,
     ttl: Duration,
-) -> Result<(FederationTokenText, Timestamp), CreateFederationTokenError> {
+) -> Result<(FederationTokenText, Timestamp), CreateTokenError> {
     create_federation_token_via(context, datacenter, ttl, &ExternalAddresses::default()).await
 }
 
@@ -180,40 +151,33 @@ pub async fn create_federation_token_via(
     datacenter: Name,
     ttl: Duration,
     external: &ExternalAddresses,
-) -> Result<(FederationTokenText, Timestamp), CreateFederationTokenError> {
-    if ttl < Duration::from_secs(1) || ttl > FEDERATION_TOKEN_TTL_MAX {
-        return Err(CreateFederationTokenError::BadTtl(ttl));
-    }
+) -> Result<(FederationTokenText, Timestamp), CreateTokenError> {
     let applied = context.replica.state();
-    let root = applied.state.roots(Ca::Server).active().cloned().ok_or(CreateFederationTokenError::NotBegun)?;
+    let NewToken { secret, pin, addresses: advertised, expires_at } =
+        NewToken::generate(context, &applied.state, KIND, ttl, FEDERATION_TOKEN_TTL_MAX)?;
     let advertised_wan = applied.state.own_datacenter().map(|own| own.wan_addresses).unwrap_or_default();
     if advertised_wan.is_empty() {
-        return Err(CreateFederationTokenError::NoWan);
+        return Err(CreateTokenError::NoWan);
     }
-    let advertised: Vec<String> = applied.state.members().map(|member| member.addresses.grpc.clone()).collect();
     let (grpc, wan) = (resolve(&external.grpc, &advertised)?, resolve(&external.wan, &advertised_wan)?);
-    let mut secret = Zeroizing::new([0; SECRET_BYTES]);
-    context.entropy.fill(&mut *secret);
     let text = FederationTokenText {
         secret,
-        pin: root.made.certificate.digest(),
+        pin,
         wan_addresses: if wan.is_empty() { with_hosts_of(&grpc, &advertised_wan) } else { wan },
         addresses: if grpc.is_empty() { advertised } else { grpc },
         primary: context.identity.datacenter.clone(),
         trust_domain: context.identity.trust_domain.clone(),
         datacenter: datacenter.clone(),
     };
-    let expires_at = context.replica.log_time().plus(ttl);
     let (secret, created) = (text.digest(), Revision::default());
     let token = FederationToken { secret, datacenter, expires_at, consumed: None, created };
-    let deadline = Instant::now() + PROPOSE_WITHIN;
-    context.replica.propose(Command::CreateFederationToken(token), deadline).await?.outcome.accepted()?;
+    commit(context, Command::CreateFederationToken(token)).await?;
     Ok((text, expires_at))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::token_format::SECRET_BYTES, *};
 
     fn token() -> FederationTokenText {
         FederationTokenText {

@@ -6,21 +6,21 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use carrack_authority::{
-    Command, Rejection,
+    Command,
     acl::{AccessorId, token::join_secret_digest},
     id::{Digest, Revision},
     levels::VOUCHERS,
     member::JoinToken,
-    root::Ca,
     spiffe::Name,
-    time::{Timestamp, span},
+    time::Timestamp,
 };
-use carrack_raft::ProposeError;
-use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::token_format::{BadToken, SECRET_BYTES, TokenKind, TokenParts, TokenSecret};
-use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
+use super::{
+    one_time_token::{CreateTokenError, NewToken, commit},
+    token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
+};
+use crate::server::context::Context;
 
 /// Join tokens among the kinds of tokens.
 const KIND: TokenKind =
@@ -84,25 +84,6 @@ impl FromStr for JoinTokenText {
 
 /// The longest life of a join token: it is a secret that lies around.
 pub const JOIN_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
-/// The life of a join token when none is asked for.
-pub const JOIN_TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
-
-/// A join token could not be made.
-#[derive(Debug, thiserror::Error)]
-pub enum CreateJoinTokenError {
-    /// The life is out of its bounds.
-    #[error("a join token lives from 1s to {}, got {}", span(JOIN_TOKEN_TTL_MAX), span(*.0))]
-    BadTtl(Duration),
-    /// The datacenter has not begun.
-    #[error("this datacenter has no server CA yet: see `carrack status`")]
-    NotBegun,
-    /// The log could not be asked.
-    #[error("the join token could not be recorded")]
-    Propose(#[from] ProposeError),
-    /// The state refuses it.
-    #[error(transparent)]
-    Rejected(#[from] Rejection),
-}
 
 /// Makes a join token for one named server, and answers its text with its end. `maker`: whose ACL token asks for it.
 pub async fn create_join_token(
@@ -110,36 +91,30 @@ pub async fn create_join_token(
     node_name: Name,
     ttl: Duration,
     maker: Option<AccessorId>,
-) -> Result<(JoinTokenText, Timestamp), CreateJoinTokenError> {
-    if ttl < Duration::from_secs(1) || ttl > JOIN_TOKEN_TTL_MAX {
-        return Err(CreateJoinTokenError::BadTtl(ttl));
-    }
+) -> Result<(JoinTokenText, Timestamp), CreateTokenError> {
     let applied = context.replica.state();
-    let root = applied.state.roots(Ca::Server).active().cloned().ok_or(CreateJoinTokenError::NotBegun)?;
-    let mut secret = Zeroizing::new([0; SECRET_BYTES]);
-    context.entropy.fill(&mut *secret);
+    let NewToken { secret, pin, addresses, expires_at } =
+        NewToken::generate(context, &applied.state, KIND, ttl, JOIN_TOKEN_TTL_MAX)?;
     let text = JoinTokenText {
         secret,
-        pin: root.made.certificate.digest(),
-        addresses: applied.state.members().map(|member| member.addresses.grpc.clone()).collect(),
+        pin,
+        addresses,
         datacenter: context.identity.datacenter.clone(),
         node_name: node_name.clone(),
     };
-    let expires_at = context.replica.log_time().plus(ttl);
     let (secret, created) = (text.digest(), Revision::default());
     let token = JoinToken { secret, node_name, expires_at, consumed: None, created };
-    let deadline = Instant::now() + PROPOSE_WITHIN;
     let command = match maker.filter(|_| applied.state.supports(VOUCHERS)) {
         Some(maker) => Command::CreateJoinTokenBy { token, maker },
         None => Command::CreateJoinToken(token),
     };
-    context.replica.propose(command, deadline).await?.outcome.accepted()?;
+    commit(context, command).await?;
     Ok((text, expires_at))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::token_format::SECRET_BYTES, *};
 
     fn token() -> JoinTokenText {
         JoinTokenText {

@@ -1,0 +1,78 @@
+//! The steps that join, agent and federation tokens share when a server creates one.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    Command, Rejection, State,
+    id::Digest,
+    root::Ca,
+    time::{Timestamp, span},
+};
+use carrack_raft::ProposeError;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::token_format::{SECRET_BYTES, TokenKind, TokenSecret};
+use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
+
+/// The lifetime of a one-time token if the request gives none.
+pub const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, thiserror::Error)]
+pub enum CreateTokenError {
+    #[error("the TTL of the {kind} token must be from 1s to {}, but is {}", span(*max), span(*ttl))]
+    BadTtl { kind: &'static str, ttl: Duration, max: Duration },
+    /// An external address of a federation token is invalid, or there are too many.
+    #[error("{0}")]
+    BadAddress(String),
+    #[error("this datacenter has no server CA yet: see `carrack status`")]
+    NoServerCa,
+    #[error(
+        "no server of this datacenter listens for other datacenters: set `listen.wan` on at least one, and restart it"
+    )]
+    NoWan,
+    #[error("cannot commit the token")]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+}
+
+/// The values that every new one-time token has.
+pub(super) struct NewToken {
+    pub(super) secret: TokenSecret,
+    /// SHA-256 of the server CA's root certificate.
+    pub(super) pin: Digest,
+    /// The gRPC addresses of this datacenter's servers.
+    pub(super) addresses: Vec<String>,
+    pub(super) expires_at: Timestamp,
+}
+
+impl NewToken {
+    /// Checks the TTL, and generates the secret.
+    pub(super) fn generate(
+        context: &Context,
+        state: &State,
+        kind: TokenKind,
+        ttl: Duration,
+        max: Duration,
+    ) -> Result<Self, CreateTokenError> {
+        if ttl < Duration::from_secs(1) || ttl > max {
+            return Err(CreateTokenError::BadTtl { kind: kind.kind, ttl, max });
+        }
+        let root = state.roots(Ca::Server).active().ok_or(CreateTokenError::NoServerCa)?;
+        let mut secret = Zeroizing::new([0; SECRET_BYTES]);
+        context.entropy.fill(&mut *secret);
+        Ok(Self {
+            secret,
+            pin: root.made.certificate.digest(),
+            addresses: state.members().map(|member| member.addresses.grpc.clone()).collect(),
+            expires_at: context.replica.log_time().plus(ttl),
+        })
+    }
+}
+
+/// Commits the command that stores a token's digest.
+pub(super) async fn commit(context: &Context, command: Command) -> Result<(), CreateTokenError> {
+    context.replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?.outcome.accepted()?;
+    Ok(())
+}
