@@ -6,60 +6,50 @@ pub mod stored;
 
 /// The services and messages between the servers of one datacenter.
 pub mod raft {
-    #![expect(missing_docs, reason = "generated from proto/raft.proto")]
     tonic::include_proto!("carrack.raft.v1");
 }
 
 /// The services and messages that a server offers to joiners, agents and clients.
 pub mod server {
-    #![expect(missing_docs, reason = "generated from proto/server.proto")]
     tonic::include_proto!("carrack.server.v1");
 }
 
 /// The services and messages that a server offers to agents.
 pub mod agent {
-    #![expect(missing_docs, reason = "generated from proto/agent.proto")]
     tonic::include_proto!("carrack.agent.v1");
 }
 
 /// The services and messages between the servers of different datacenters.
 pub mod wan {
-    #![expect(missing_docs, reason = "generated from proto/wan.proto")]
     tonic::include_proto!("carrack.wan.v1");
 }
 
 /// The identity service of Linkerd, as its proxies call it.
 pub mod linkerd {
-    #![expect(missing_docs, reason = "generated from proto/linkerd.proto")]
     tonic::include_proto!("io.linkerd.proxy.identity");
 }
 
 /// SPIFFE's Workload API, as its clients call it.
 pub mod workload {
-    #![expect(missing_docs, reason = "generated from proto/workload.proto")]
     tonic::include_proto!("_");
 }
 
 /// What carrack's own proxy asks at the agent's socket.
 pub mod socket {
-    #![expect(missing_docs, reason = "generated from proto/socket.proto")]
     tonic::include_proto!("carrack.socket.v1");
 }
 
 /// Envoy's discovery of secrets.
 pub mod envoy_secrets {
-    #![expect(missing_docs, reason = "generated from proto/envoy_secrets.proto")]
     tonic::include_proto!("envoy.service.secret.v3");
 }
 
 /// Envoy's external authorisation.
 pub mod envoy_auth {
-    #![expect(missing_docs, reason = "generated from proto/envoy_auth.proto")]
     tonic::include_proto!("envoy.service.auth.v3");
 }
 
 /// The CA of Istio, as its proxies call it.
 pub mod istio {
-    #![expect(missing_docs, reason = "generated from proto/istio.proto")]
     tonic::include_proto!("istio.v1.auth");
 }

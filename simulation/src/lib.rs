@@ -1,8 +1,6 @@
 //! Whole carrack federations in one deterministic world: the real code of `node`, `raft` and `authority` on ports of the
 //! simulator's. One seed decides the configuration, the faults, the workload, every key and every timer.
 
-#![expect(missing_docs, reason = "only its own program and the tests use it: a comment says what the code cannot")]
-
 pub mod coverage;
 
 #[cfg(not(any(tokio_unstable, doc)))]

@@ -2,7 +2,6 @@
 
 #![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
 
-pub mod expression;
 pub mod grpc;
 pub mod http;
 pub mod mesh_ca;

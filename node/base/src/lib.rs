@@ -2,6 +2,8 @@
 
 #![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
 
+pub mod json_fields;
+pub mod expression;
 pub mod config;
 pub mod data_directory;
 pub mod http_date;

@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use carrack_api::expression::Expression;
+use carrack_base::expression::Expression;
 use carrack_fuzz::accepted;
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};

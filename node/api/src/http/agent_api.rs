@@ -96,9 +96,9 @@ pub struct HostCall {
     place: Option<Place>,
 }
 
-pub(super) type Handler = fn(HostCall) -> BoxFuture<'static, Result<Response, HttpError>>;
+pub(crate) type Handler = fn(HostCall) -> BoxFuture<'static, Result<Response, HttpError>>;
 /// The methods of a path, and what answers them.
-pub(super) type Route = (&'static [Method], &'static str, Handler);
+pub(crate) type Route = (&'static [Method], &'static str, Handler);
 
 /// Every route. Whatever needs a token asks `HostCall::rights` for it; the others are public, as on a server.
 pub static ROUTES: &[Route] = &[

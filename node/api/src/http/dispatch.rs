@@ -42,7 +42,7 @@ const PUBLISHED: [&str; 3] = [trust_bundles::BUNDLE, jwt_svids::CONFIGURATION, j
 const TELLS_REMOVAL: [&str; 5] = ["/livez", "/readyz", "/metrics", "/v1/agent/metrics", "/v1/carrack/status"];
 
 /// The router of one listener.
-pub(super) fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
+pub(crate) fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
     let mut paths: BTreeMap<&'static str, Vec<&'static Route>> = BTreeMap::new();
     for route in ROUTES.iter().filter(|route| is_served(listener, route)) {
         paths.entry(route.path).or_default().push(route);
@@ -286,7 +286,7 @@ fn admit_peer(listener: Listener, peer: Option<SocketAddr>) -> Result<(), HttpEr
     Err(HttpError::PermissionDenied("this listener has no TLS and serves clients on its own machine alone".into()))
 }
 
-pub(super) async fn variable(request: &mut Request) -> Result<Option<String>, HttpError> {
+pub(crate) async fn variable(request: &mut Request) -> Result<Option<String>, HttpError> {
     let variables = request.extract_parts::<RawPathParams>().await;
     let variables = variables.map_err(|_| HttpError::BadRequest("the path cannot be decoded".into()))?;
     Ok(variables.iter().last().map(|(_, value)| value.to_owned()))

@@ -49,7 +49,7 @@ struct Leaf<'a> {
 }
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
-pub(super) async fn leaf(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn leaf(call: Call) -> Result<Response, HttpError> {
     if !call.peer.is_some_and(is_loopback) {
         let text = "a leaf with its private key is given to clients on this machine alone; \
                     make the key where it is used and ask with `carrack leaf get` or PUT /v1/carrack/sign";
@@ -76,7 +76,7 @@ pub(super) async fn leaf(call: Call) -> Result<Response, HttpError> {
 }
 
 /// A leaf with its key, as Consul's agents answer it.
-pub(super) struct LeafAnswer<'a> {
+pub(crate) struct LeafAnswer<'a> {
     service: &'a Name,
     leaf: &'a KeptLeaf,
     /// The hash of its certificates.
@@ -84,18 +84,18 @@ pub(super) struct LeafAnswer<'a> {
 }
 
 impl<'a> LeafAnswer<'a> {
-    pub(super) fn new(service: &'a Name, leaf: &'a KeptLeaf) -> Self {
+    pub(crate) fn new(service: &'a Name, leaf: &'a KeptLeaf) -> Self {
         let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
         Self { service, leaf, hash: content_hash(certificates.map(Der::as_bytes)) }
     }
 
     /// Whether it differs from the leaf that the request has seen.
-    pub(super) fn is_news(&self, parameters: &Parameters) -> bool {
+    pub(crate) fn is_news(&self, parameters: &Parameters) -> bool {
         parameters.is_newer(self.leaf.index) && parameters.is_other(&self.hash)
     }
 
     /// The answer. `age`: how old a cached leaf may be; `None`: it was issued for this request.
-    pub(super) fn respond(&self, parameters: &Parameters, age: Option<Duration>) -> Result<Response, HttpError> {
+    pub(crate) fn respond(&self, parameters: &Parameters, age: Option<Duration>) -> Result<Response, HttpError> {
         let leaf = self.leaf;
         let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
         let key = leaf.key.to_pem();
@@ -124,7 +124,7 @@ fn uri(identity: &Identity) -> String {
 }
 
 /// What the desk refused, as HTTP has it.
-pub(super) fn of_issue(error: IssueError) -> HttpError {
+pub(crate) fn of_issue(error: IssueError) -> HttpError {
     let text = error.to_string();
     match error {
         IssueError::CallerMistake(_)
@@ -147,7 +147,7 @@ pub(super) fn of_issue(error: IssueError) -> HttpError {
 }
 
 /// `GET /v1/agent/self`: what clients read to learn the datacenter, and who may read this machine, about it.
-pub(super) async fn about(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn about(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let own = &call.edge.context.identity;
     if view.caller.expect(Need::AgentRead(&own.name), view.state()).is_err() {

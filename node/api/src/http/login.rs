@@ -1,18 +1,15 @@
 //! Login: a workload shows what its platform has signed for it, and gets a token for what the binding rules say.
 
-pub(super) mod agent;
-pub(super) mod auth_methods;
-pub(super) mod binding;
-pub(super) mod binding_rules;
-pub(super) mod dry_run;
-pub(super) mod jwt;
-pub(super) mod keys;
+pub(crate) mod jwt_warnings;
+pub(crate) mod agent;
+pub(crate) mod auth_methods;
+pub(crate) mod binding_rules;
+pub(crate) mod dry_run;
 mod kubernetes;
-pub(super) mod namespace_references;
+pub(crate) mod namespace_references;
 mod selector_fields;
-pub(super) mod selectors;
 pub mod unix;
-pub(super) mod vault;
+pub(crate) mod vault;
 mod verifier;
 
 use axum::{
@@ -34,24 +31,21 @@ use carrack_integrations::auth::kubernetes::{
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-use self::{
-    binding::Granted,
-    dry_run::{Tried, nothing_given, tried},
-    verifier::{Platform, Proof},
-};
-use super::{
-    acl::{
-        token_request::with_namespace,
-        tokens::{answer_new, make_new},
-    },
-    error::HttpError,
-    request::{
-        context::{Call, View},
-        json_fields::Fields,
-        uuids::random_uuid,
-        write_authorization::parse_namespace,
-    },
-};
+use carrack_integrations::auth::binding_rules::Granted;
+use self::dry_run::Tried;
+use self::dry_run::nothing_given;
+use self::dry_run::tried;
+use self::verifier::Platform;
+use self::verifier::Proof;
+use super::acl::token_request::with_namespace;
+use super::acl::tokens::answer_new;
+use super::acl::tokens::make_new;
+use super::error::HttpError;
+use super::request::context::Call;
+use super::request::context::View;
+use carrack_base::json_fields::Fields;
+use super::request::uuids::random_uuid;
+use super::request::write_authorization::parse_namespace;
 
 /// The longest `Meta` of a login: it is the rest of the description of its token.
 const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - DESCRIPTION.len() - 2;
@@ -129,7 +123,7 @@ fn method_of<'a>(state: &'a State, name: &Name) -> Result<&'a AuthMethod, HttpEr
 }
 
 /// `POST /v1/acl/login`
-pub(super) async fn login(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the login", &call.body)?;
     let shown = Shown::take(&mut fields)?;
     fields.finish()?;
@@ -241,13 +235,13 @@ fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {
 }
 
 /// `POST /v1/acl/logout`
-pub(super) async fn logout(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn logout(call: Call) -> Result<Response, HttpError> {
     end_login(&call).await?;
     call.yes()
 }
 
 /// Deletes the caller's token, if a login has made it.
-pub(super) async fn end_login(call: &Call) -> Result<(), HttpError> {
+pub(crate) async fn end_login(call: &Call) -> Result<(), HttpError> {
     Fields::of_body("the logout", &call.body)?.finish()?;
     let view = call.committed_view().await?;
     let token = view.token()?;

@@ -17,21 +17,20 @@ use carrack_base::log;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{
-    acl::{
-        json,
-        json::{policy_links, role_links},
-        links::{Link, links, policies, roles},
-    },
-    error::HttpError,
-    login::namespace_references,
-    request::{
-        authorization::Need,
-        context::{Call, View},
-        json_fields::Fields,
-        uuids::random_uuid,
-    },
-};
+use super::acl::json;
+use super::acl::json::policy_links;
+use super::acl::json::role_links;
+use super::acl::links::Link;
+use super::acl::links::links;
+use super::acl::links::policies;
+use super::acl::links::roles;
+use super::error::HttpError;
+use super::login::namespace_references;
+use super::request::authorization::Need;
+use super::request::context::Call;
+use super::request::context::View;
+use carrack_base::json_fields::Fields;
+use super::request::uuids::random_uuid;
 
 /// A namespace as Consul's JSON has it.
 #[derive(Serialize)]
@@ -96,7 +95,7 @@ impl NamespaceEntry {
 }
 
 /// `GET /v1/namespaces`
-pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Policies).await?;
     let is_seen = |name: &str| {
         let name = Name::parse_namespace(name);
@@ -110,7 +109,7 @@ pub(super) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `GET /v1/namespace/<name>`
-pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
     let read = |view: &View| {
         if name.is_default() {
@@ -122,7 +121,7 @@ pub(super) async fn read(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/namespace`
-pub(super) async fn create(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
     let draft = Draft::read(&call.body)?;
     let name =
         draft.name.clone().ok_or_else(|| HttpError::BadRequest("Must specify a Name for the Namespace".into()))?;
@@ -154,7 +153,7 @@ pub(super) async fn create(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/namespace/<name>`
-pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
     let (name, draft) = (call.named_namespace()?, Draft::read(&call.body)?);
     if draft.name.as_ref().is_some_and(|other| other != name) {
         return Err(HttpError::BadRequest("Namespace name in URL and payload do not match".into()));
@@ -174,7 +173,7 @@ pub(super) async fn update(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `DELETE /v1/namespace/<name>`
-pub(super) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
     let view = call.committed_view().await?;
     view.state().only_in_primary("a namespace")?;
@@ -211,7 +210,7 @@ struct Content {
 }
 
 /// `GET /v1/carrack/namespace/<name>`
-pub(super) async fn content(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn content(call: Call) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
     if name.is_default() {
         let text = "the `default` namespace is built in: it cannot be deleted, and its content is not counted";

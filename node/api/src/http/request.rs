@@ -4,7 +4,6 @@ pub mod authorization;
 pub mod body;
 pub(crate) mod context;
 pub(crate) mod dns_rebinding;
-pub mod json_fields;
 pub mod parameters;
 pub(crate) mod uuids;
 pub(crate) mod write_authorization;

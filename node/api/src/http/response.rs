@@ -147,7 +147,7 @@ fn truth(is_true: bool) -> HeaderValue {
 }
 
 /// A value as Consul prints it.
-pub(super) fn to_json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Vec<u8>, HttpError> {
+pub(crate) fn to_json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Vec<u8>, HttpError> {
     let failed = |error: serde_json::Error| HttpError::Internal(error.to_string());
     if !is_pretty {
         return serde_json::to_vec(value).map_err(failed);

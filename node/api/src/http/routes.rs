@@ -158,12 +158,12 @@ pub fn is_answered_by_servers(path: &str) -> bool {
 }
 
 /// Whether Vault's clients ask for this path.
-pub(super) fn is_vaults(path: &str) -> bool {
+pub(crate) fn is_vaults(path: &str) -> bool {
     ROUTES.iter().any(|route| route.is_vaults && route.is_at(path))
 }
 
 /// The table of the primary that a request may write.
-pub(super) fn written_table(method: &Method, path: &str) -> Option<Table> {
+pub(crate) fn written_table(method: &Method, path: &str) -> Option<Table> {
     let mut found = ROUTES.iter().filter(|route| route.method == *method && route.is_at(path));
     found.find_map(|route| route.table)
 }

@@ -13,12 +13,11 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{
-    acl::token_list_cache::SharedLists,
-    forwarding::permits::Forwarding,
-    login::{keys::PlatformKeys, selectors::SelectorCache},
-    request::authorization::Moment,
-};
+use super::acl::token_list_cache::SharedLists;
+use super::forwarding::permits::Forwarding;
+use carrack_integrations::auth::jwt::key_cache::PlatformKeys;
+use carrack_integrations::auth::selector_cache::SelectorCache;
+use super::request::authorization::Moment;
 
 /// The most requests without a token that wait for a change at once: anybody can send them.
 const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;
@@ -49,15 +48,15 @@ const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
 /// What the HTTP listeners of one server share.
 pub struct Edge {
-    pub(super) context: Arc<Context>,
-    pub(super) leaves: LeafCache,
-    pub(super) look_ups: Semaphore,
-    pub(super) anonymous_waiting: Semaphore,
-    pub(super) anonymous_reads: Semaphore,
-    pub(super) token_lists: SharedLists,
-    pub(super) forwarding: Forwarding,
-    pub(super) platform_keys: PlatformKeys,
-    pub(super) selectors: SelectorCache,
+    pub(crate) context: Arc<Context>,
+    pub(crate) leaves: LeafCache,
+    pub(crate) look_ups: Semaphore,
+    pub(crate) anonymous_waiting: Semaphore,
+    pub(crate) anonymous_reads: Semaphore,
+    pub(crate) token_lists: SharedLists,
+    pub(crate) forwarding: Forwarding,
+    pub(crate) platform_keys: PlatformKeys,
+    pub(crate) selectors: SelectorCache,
 }
 
 impl Edge {
@@ -79,7 +78,7 @@ impl Edge {
     }
 
     /// Here and now, as rights are looked at.
-    pub(super) fn moment(&self) -> Moment<'_> {
+    pub(crate) fn moment(&self) -> Moment<'_> {
         Moment {
             node: &self.context.identity.name,
             now: self.context.replica.log_time(),

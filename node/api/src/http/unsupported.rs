@@ -39,7 +39,7 @@ pub const NOT_HERE: &[(&str, &str)] = &[
 ];
 
 /// Why a path is not answered. The path is repeated only in its known part.
-pub(super) fn explain(path: &str) -> HttpError {
+pub(crate) fn explain(path: &str) -> HttpError {
     let found = NOT_HERE.iter().find(|(beginning, _)| path.starts_with(beginning));
     match found {
         Some((beginning, what)) => HttpError::NotOffered(format!("{beginning}: carrack does not offer {what}")),

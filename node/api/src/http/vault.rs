@@ -3,9 +3,9 @@
 
 mod advice;
 mod chain;
-pub(super) mod health;
-pub(super) mod sign;
-pub(super) mod token;
+pub(crate) mod health;
+pub(crate) mod sign;
+pub(crate) mod token;
 
 use axum::{
     body::Body,
@@ -22,7 +22,7 @@ use super::{
 };
 
 /// The header with the token.
-pub(super) const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
+pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
 /// The header that chooses a tenant of Vault Enterprise.
 const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
 /// What Vault calls the tenant of whoever names none.
@@ -42,12 +42,12 @@ struct Envelope<Data, Auth> {
 }
 
 /// What a client has asked for.
-pub(super) fn data<Data: Serialize>(call: &Call, data: Data, warnings: Vec<String>) -> Result<Response, HttpError> {
+pub(crate) fn data<Data: Serialize>(call: &Call, data: Data, warnings: Vec<String>) -> Result<Response, HttpError> {
     answer::<_, ()>(call, Some(data), None, warnings)
 }
 
 /// The token that a login has made.
-pub(super) fn auth<Auth: Serialize>(call: &Call, auth: Auth, warnings: Vec<String>) -> Result<Response, HttpError> {
+pub(crate) fn auth<Auth: Serialize>(call: &Call, auth: Auth, warnings: Vec<String>) -> Result<Response, HttpError> {
     answer::<(), _>(call, None, Some(auth), warnings)
 }
 
@@ -71,7 +71,7 @@ fn answer<Data: Serialize, Auth: Serialize>(
 }
 
 /// An error as Vault's clients read it.
-pub(super) fn refusal(error: HttpError) -> Response {
+pub(crate) fn refusal(error: HttpError) -> Response {
     let body = json!({ "errors": [sentence(&error)] }).to_string();
     let mut response = error.into_response();
     *response.status_mut() = match response.status() {
@@ -93,12 +93,12 @@ fn sentence(error: &HttpError) -> String {
 }
 
 /// Whether a header is one of those that mean something here.
-pub(super) fn is_own(name: &HeaderName) -> bool {
+pub(crate) fn is_own(name: &HeaderName) -> bool {
     *name == TOKEN || *name == NAMESPACE
 }
 
 /// Takes the token that Vault's clients show.
-pub(super) fn read_token(parameters: &mut Parameters, headers: &HeaderMap) -> Result<(), HttpError> {
+pub(crate) fn read_token(parameters: &mut Parameters, headers: &HeaderMap) -> Result<(), HttpError> {
     if headers.keys().any(is_own) {
         refuse_namespace(headers)?;
         parameters.show_secret(headers.get(TOKEN));
@@ -107,7 +107,7 @@ pub(super) fn read_token(parameters: &mut Parameters, headers: &HeaderMap) -> Re
 }
 
 /// Refuses a request for another tenant: its sender would take what he gets for that tenant's.
-pub(super) fn refuse_namespace(headers: &HeaderMap) -> Result<(), HttpError> {
+pub(crate) fn refuse_namespace(headers: &HeaderMap) -> Result<(), HttpError> {
     let asked = headers.get(NAMESPACE).map(|value| value.as_bytes().trim_ascii());
     let is_named = |name: &[u8]| !name.iter().all(|byte| *byte == b'/') && name != ROOT_NAMESPACE.as_bytes();
     if asked.is_none_or(|name| !is_named(name)) {

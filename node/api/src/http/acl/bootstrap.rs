@@ -17,10 +17,11 @@ use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
 use super::{token_request, tokens};
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, dns_rebinding::is_loopback, json_fields::Fields, uuids::random_uuid},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use crate::http::request::dns_rebinding::is_loopback;
+use carrack_base::json_fields::Fields;
+use crate::http::request::uuids::random_uuid;
 
 /// `PUT /v1/acl/bootstrap`
 pub(crate) async fn bootstrap(call: Call) -> Result<Response, HttpError> {

@@ -13,10 +13,10 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::json::{GLOBAL_MANAGEMENT, global_management, is_there};
-use crate::http::{
-    error::HttpError,
-    request::{authorization::service, json_fields::Fields, parameters::parse_uuid},
-};
+use crate::http::error::HttpError;
+use crate::http::request::authorization::service;
+use carrack_base::json_fields::Fields;
+use crate::http::request::parameters::parse_uuid;
 
 /// The templates whose policies are those of an identity.
 const SERVICE_TEMPLATE: &str = "builtin/service";

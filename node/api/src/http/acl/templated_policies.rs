@@ -14,10 +14,9 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::json::PolicyEntry;
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, json_fields::Fields},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use carrack_base::json_fields::Fields;
 
 /// What stands for the name.
 const NAME: &str = "{{.Name}}";

@@ -19,10 +19,9 @@ use carrack_daemon::leader::compromise::leading_away;
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, json_fields::Fields},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use carrack_base::json_fields::Fields;
 
 /// What was done.
 #[derive(Debug, Serialize)]

@@ -30,7 +30,7 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-pub(in crate::http) use self::{
+pub(crate) use self::{
     external_provider::{Chosen, read_settings},
     update::passed_on,
 };

@@ -10,10 +10,9 @@ use carrack_authority::{
 use carrack_base::log;
 use serde::Serialize;
 
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, json_fields::Fields},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use carrack_base::json_fields::Fields;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

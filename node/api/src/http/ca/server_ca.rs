@@ -16,10 +16,9 @@ use carrack_daemon::leader::server_ca::operator_replacement;
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, json_fields::Fields},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use carrack_base::json_fields::Fields;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

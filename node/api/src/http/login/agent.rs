@@ -6,24 +6,23 @@ use axum::response::Response;
 use carrack_authority::spiffe::Name;
 use carrack_base::log;
 
-use super::{
-    super::{
-        error::HttpError,
-        operator::agents::agent_token,
-        request::{context::Call, json_fields::Fields},
-    },
-    Shown,
-    binding::Granted,
-    dry_run::tried,
-    method_of, named_method,
-    verifier::{Platform, Proof},
-};
+use super::super::error::HttpError;
+use super::super::operator::agents::agent_token;
+use super::super::request::context::Call;
+use carrack_base::json_fields::Fields;
+use super::Shown;
+use carrack_integrations::auth::binding_rules::Granted;
+use super::dry_run::tried;
+use super::method_of;
+use super::named_method;
+use super::verifier::Platform;
+use super::verifier::Proof;
 
 /// How long the agent has to join.
 const JOINED_WITHIN: Duration = Duration::from_secs(600);
 
 /// `POST /v1/carrack/agent-login`
-pub(in crate::http) async fn login(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the login", &call.body)?;
     let shown = Shown::take(&mut fields)?;
     fields.finish()?;

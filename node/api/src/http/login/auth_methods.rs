@@ -19,14 +19,17 @@ use carrack_integrations::auth::kubernetes::KUBERNETES;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{jwt, jwt::JwtMethod, kubernetes, kubernetes::SettingsDraft, quoted, unix::UNIX, verifier::Platform};
-use crate::http::{
-    error::HttpError,
-    request::{
-        context::{Call, View},
-        json_fields::Fields,
-    },
-};
+use carrack_integrations::auth::jwt;
+use carrack_integrations::auth::jwt::JwtMethod;
+use super::kubernetes;
+use super::kubernetes::SettingsDraft;
+use super::quoted;
+use super::unix::UNIX;
+use super::verifier::Platform;
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use crate::http::request::context::View;
+use carrack_base::json_fields::Fields;
 
 /// The type whose tokens are verified by public keys.
 const JWT: &str = "jwt";
@@ -124,19 +127,19 @@ fn check_namespace_rules(method: &AuthMethod) -> Result<(), HttpError> {
 }
 
 /// The settings of a method, as they were written.
-pub(super) fn read_config(method: &AuthMethod) -> Result<Value, HttpError> {
+pub(crate) fn read_config(method: &AuthMethod) -> Result<Value, HttpError> {
     let config = serde_json::from_str(&method.config);
     config.map_err(|error| HttpError::Internal(format!("the settings of auth method `{}`: {error}", method.name)))
 }
 
 /// `GET /v1/acl/auth-methods`
-pub(in crate::http) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let list = |view: &View| Ok(view.state().logins().methods().map(|it| MethodEntry::in_list(it)).collect::<Vec<_>>());
     call.read(WatchKey::Policies, list).await
 }
 
 /// `GET /v1/acl/auth-method/<name>`
-pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
     let read = |view: &View| {
         let method = view.state().logins().method(&name);
@@ -148,13 +151,13 @@ pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/acl/auth-method`: makes it, or changes the one of this name.
-pub(in crate::http) async fn put(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
     let draft = MethodDraft::read(&call.body, None)?;
     write(&call, draft).await
 }
 
 /// `PUT /v1/acl/auth-method/<name>`
-pub(in crate::http) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
     let draft = MethodDraft::read(&call.body, Some(&name))?;
     let view = call.committed_view().await?;
@@ -165,7 +168,7 @@ pub(in crate::http) async fn update(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `DELETE /v1/acl/auth-method/<name>`
-pub(in crate::http) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
     // Before the level is raised there is none.
     if call.committed_view().await?.state().supports(LOGINS) {
@@ -186,7 +189,7 @@ async fn write(call: &Call, draft: MethodDraft) -> Result<Response, HttpError> {
     let MethodDraft { mut method, kubernetes } = draft;
     let warning = match kubernetes {
         Some(settings) => settings.settle(call, view.state(), &mut method).await?,
-        None => jwt::warnings::on_write(&method),
+        None => crate::http::login::jwt_warnings::on_write(&method),
     };
     check_namespace_rules(&method)?;
     let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();

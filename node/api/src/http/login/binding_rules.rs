@@ -15,15 +15,13 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{quoted, unix, unix::UNIX, verifier::Platform};
-use crate::http::{
-    error::HttpError,
-    request::{
-        context::{Call, View},
-        json_fields::Fields,
-        parameters::parse_uuid,
-        uuids::{not_uuid, random_uuid},
-    },
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use crate::http::request::context::View;
+use carrack_base::json_fields::Fields;
+use crate::http::request::parameters::parse_uuid;
+use crate::http::request::uuids::not_uuid;
+use crate::http::request::uuids::random_uuid;
 
 /// The names of what a rule can bind to.
 const KINDS: [(&str, BindKind); 4] =
@@ -69,7 +67,7 @@ impl RuleEntry {
 }
 
 /// `GET /v1/acl/binding-rules`
-pub(in crate::http) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let method = call.parameters.text("authmethod");
     let list = |view: &View| {
         let rules = view.state().logins().rules();
@@ -80,13 +78,13 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `GET /v1/acl/binding-rule/<id>`
-pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let id = id(&call)?;
     call.read(WatchKey::Policies, |view| Ok(RuleEntry::of(found(view.state(), id)?))).await
 }
 
 /// `PUT /v1/acl/binding-rule`
-pub(in crate::http) async fn create(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
     let draft = RuleDraft::read(&call.body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new binding rule".into()));
@@ -96,7 +94,7 @@ pub(in crate::http) async fn create(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/acl/binding-rule/<id>`
-pub(in crate::http) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
     let (id, draft) = (id(&call)?, RuleDraft::read(&call.body)?);
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("BindingRule ID in URL and payload do not match".into()));
@@ -111,7 +109,7 @@ pub(in crate::http) async fn update(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `DELETE /v1/acl/binding-rule/<id>`
-pub(in crate::http) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     let id = id(&call)?;
     // Before the level is raised there is none.
     if call.committed_view().await?.state().supports(LOGINS) {

@@ -9,39 +9,37 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-use super::{
-    super::{
-        error::HttpError,
-        request::{
-            context::{Call, View},
-            json_fields::Fields,
-        },
-    },
-    Shown,
-    binding::{Granted, grant},
-    method_of, named_method,
-    verifier::{Platform, Proof},
-};
+use super::super::error::HttpError;
+use super::super::request::context::Call;
+use super::super::request::context::View;
+use carrack_base::json_fields::Fields;
+use super::Shown;
+use carrack_integrations::auth::binding_rules::Granted;
+use carrack_integrations::auth::binding_rules::grant;
+use super::method_of;
+use super::named_method;
+use super::verifier::Platform;
+use super::verifier::Proof;
 
 /// The list whose elements are attributes of one name.
 const LIST: &str = "list.";
 const NO_MATCH: &str = "its selector does not choose this login";
 
 /// What one binding rule gives to a login.
-pub(super) struct Tried {
+pub(crate) struct Tried {
     rule: Uuid,
-    pub(super) granted: Option<Granted>,
+    pub(crate) granted: Option<Granted>,
     why_not: Option<String>,
 }
 
 impl Tried {
     /// Why no rule was evaluated: the login's namespace could not be determined.
-    pub(super) fn namespace_error(&self) -> Option<&str> {
+    pub(crate) fn namespace_error(&self) -> Option<&str> {
         self.why_not.as_deref().filter(|_| self.rule.is_nil())
     }
 }
 
-pub(super) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Value) -> Vec<Tried> {
+pub(crate) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Value) -> Vec<Tried> {
     let datacenter = &call.edge.context.identity.datacenter;
     let namespace =
         Platform::of(method).map(|platform| platform.namespace(method, fields, view.state(), &call.edge.selectors));
@@ -64,7 +62,7 @@ pub(super) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Valu
 }
 
 /// The refusal of a login that no rule gives anything: who was proven, and the command that shows why.
-pub(super) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried]) -> HttpError {
+pub(crate) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried]) -> HttpError {
     let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| in_shell(attribute)).collect();
     let who = match &proof.account {
         Some(account) => format!("{account}, which is proven"),
@@ -141,7 +139,7 @@ struct TriedRule {
 
 /// `POST /v1/carrack/acl/binding-test`: what a login would get, and which rule gives nothing and why. No token is made. In the place of a
 /// token, the attributes can be named that one would prove.
-pub(in crate::http) async fn test(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn test(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the test", &call.body)?;
     let attributes = fields.value("Attributes");
     let shown = Shown::take(&mut fields)?;

@@ -22,13 +22,10 @@ use carrack_integrations::auth::{
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::super::{
-    error::HttpError,
-    request::{
-        context::{Call, View},
-        json_fields::Fields,
-    },
-};
+use super::super::error::HttpError;
+use super::super::request::context::Call;
+use super::super::request::context::View;
+use carrack_base::json_fields::Fields;
 
 /// What stands for the reviewer's token where it may not be read: as Consul has it for the secrets of tokens.
 const HIDDEN: &str = "<hidden>";
@@ -43,7 +40,7 @@ const PUBLISHED_MAX: usize = 256;
 const CHECK_WITHIN: Duration = Duration::from_secs(5);
 
 /// Settings as a client asks for them.
-pub(super) struct SettingsDraft {
+pub(crate) struct SettingsDraft {
     settings: Settings,
     token: TokenDraft,
 }
@@ -77,7 +74,7 @@ fn overrides(value: Value) -> Result<BTreeMap<String, String>, HttpError> {
 }
 
 impl SettingsDraft {
-    pub(super) fn read(config: Value) -> Result<Self, HttpError> {
+    pub(crate) fn read(config: Value) -> Result<Self, HttpError> {
         let mut fields = Fields::of_value("Config", config)?;
         let (host, ca) = (fields.some_text("Host")?, fields.some_text("CACert")?);
         let (token, token_file) = (fields.some_text(TOKEN)?, fields.some_text("ServiceAccountJWTFile")?);
@@ -147,7 +144,7 @@ impl SettingsDraft {
 
     /// Puts the settings into a method, the token sealed to the servers. Kubernetes is asked whether the reviewer may do what it is for; the
     /// answer says what is in the way of that, if it cannot be asked now.
-    pub(super) async fn settle(
+    pub(crate) async fn settle(
         self,
         call: &Call,
         state: &State,
@@ -218,7 +215,7 @@ impl TokenDraft {
 }
 
 /// Warnings about a method that has just been written to `state`.
-pub(super) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Result<Vec<String>, HttpError> {
+pub(crate) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Result<Vec<String>, HttpError> {
     let kubernetes = &call.edge.context.kubernetes;
     let expiry = kubernetes.expiry_warning(&method.name, &stored(method)?, call.now());
     let expiry = expiry.unwrap_or_else(|error| Some(format!("the reviewer token cannot be read: {error}")));
@@ -229,7 +226,7 @@ pub(super) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Resul
 }
 
 /// The settings as they were written, with the reviewer's token for who may write it.
-pub(super) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Value, HttpError> {
+pub(crate) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Value, HttpError> {
     let settings = stored(method)?;
     let may_read = view.may_acl(DEFAULT_NAMESPACE, true);
     let token =
@@ -246,7 +243,7 @@ pub(super) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Val
 }
 
 /// The settings of a method.
-pub(super) fn stored(method: &AuthMethod) -> Result<Settings, HttpError> {
+pub(crate) fn stored(method: &AuthMethod) -> Result<Settings, HttpError> {
     let of = |name: &Name, why: String| HttpError::Internal(format!("auth method `{name}`: {why}"));
     Settings::stored(&method.config).map_err(|why| of(&method.name, why))
 }

@@ -13,7 +13,7 @@ use crate::http::error::HttpError;
 const LISTED_MAX: usize = 5;
 
 /// Describes each binding rule and auth method of this datacenter that names `namespace` literally.
-pub(in crate::http) fn to(namespace: &str, state: &State) -> Result<Vec<String>, HttpError> {
+pub(crate) fn to(namespace: &str, state: &State) -> Result<Vec<String>, HttpError> {
     let rules = state.logins().rules().filter(|rule| rule.namespace() == Some(namespace));
     let mut found: Vec<String> =
         rules.map(|rule| format!("binding rule {} (BindName `{}`)", rule.id, Given::new(&rule.name))).collect();
@@ -37,7 +37,7 @@ fn setting_that_names(namespace: &str, method: &AuthMethod) -> Result<Option<&'s
 }
 
 /// The warning for a namespace that has just been created, if older login settings name it.
-pub(in crate::http) fn creation_warning(namespace: &str, state: &State) -> Result<Option<String>, HttpError> {
+pub(crate) fn creation_warning(namespace: &str, state: &State) -> Result<Option<String>, HttpError> {
     Ok(summary(&to(namespace, state)?).map(|references| {
         format!(
             "these login settings existed before the namespace `{namespace}` and now grant access to it: {references}; if they were meant \
@@ -47,7 +47,7 @@ pub(in crate::http) fn creation_warning(namespace: &str, state: &State) -> Resul
 }
 
 /// One problem for each deleted namespace that login settings still name.
-pub(in crate::http) fn problems(state: &State) -> Vec<String> {
+pub(crate) fn problems(state: &State) -> Vec<String> {
     let problem = |namespace: &str| {
         match to(namespace, state) {
         Ok(references) => summary(&references).map(|references| {

@@ -1,7 +1,10 @@
 //! What selectors and names may ask of a login: refused when they are written, if no login could answer.
 
-use super::{binding::variables, quoted, verifier::Platform};
-use crate::expression::{Expression, Test};
+use carrack_integrations::auth::binding_rules::variables;
+use super::quoted;
+use super::verifier::Platform;
+use carrack_base::expression::Expression;
+use carrack_base::expression::Test;
 
 impl Platform {
     fn lacks(&self, variable: &str) -> String {
@@ -15,7 +18,7 @@ impl Platform {
     }
 
     /// Refuses a selector that is no expression, or asks for what no login says.
-    pub(super) fn check_selector(&self, selector: &str) -> Result<(), String> {
+    pub(crate) fn check_selector(&self, selector: &str) -> Result<(), String> {
         if selector.trim().is_empty() {
             return Ok(());
         }
@@ -32,7 +35,7 @@ impl Platform {
     }
 
     /// Refuses a name with a variable that no login has, or that is a list. `what`: the field.
-    pub(super) fn check_name(&self, what: &str, name: &str) -> Result<(), String> {
+    pub(crate) fn check_name(&self, what: &str, name: &str) -> Result<(), String> {
         let found = variables(name).map_err(|why| format!("invalid {what}: {why} in {}", quoted(name)))?;
         match found.into_iter().find(|variable| !self.knows(variable) || variable.starts_with("list.")) {
             Some(unknown) => Err(format!("invalid {what}: {}", self.lacks(unknown))),

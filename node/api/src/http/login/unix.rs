@@ -26,7 +26,7 @@ use super::{
 pub const UNIX: &str = "unix";
 
 /// What selectors and bind names can ask of a caller.
-pub(super) const CALLER: [&str; 6] = ["unix.uid", "unix.gid", "unix.user", "unix.group", "unix.path", "node.name"];
+pub(crate) const CALLER: [&str; 6] = ["unix.uid", "unix.gid", "unix.user", "unix.group", "unix.path", "node.name"];
 
 /// The method that is there before anybody has written it.
 static BUILT_IN: LazyLock<AuthMethod> = LazyLock::new(|| AuthMethod {
@@ -43,12 +43,12 @@ static BUILT_IN: LazyLock<AuthMethod> = LazyLock::new(|| AuthMethod {
 });
 
 /// The built-in method, if this is its name.
-pub(super) fn built_in(name: &Name) -> Option<&'static AuthMethod> {
+pub(crate) fn built_in(name: &Name) -> Option<&'static AuthMethod> {
     (*name == BUILT_IN.name).then(|| &*BUILT_IN)
 }
 
 /// Writes the built-in method before the first rule for it. Two rules at once both find it.
-pub(super) async fn make_built_in(call: &Call, state: &State, name: &Name) -> Result<(), HttpError> {
+pub(crate) async fn make_built_in(call: &Call, state: &State, name: &Name) -> Result<(), HttpError> {
     let Some(method) = built_in(name).filter(|_| state.logins().method(name).is_none()) else { return Ok(()) };
     let command = Command::PutAuthMethod { expected: Revision::default(), method: Box::new(method.clone()) };
     match call.propose(command).await {

@@ -6,17 +6,16 @@ use carrack_authority::{State, redacted::Given};
 use serde::Serialize;
 use serde_json::{Map, json};
 
-use super::{
-    super::{
-        acl::json::{NewSecret, granted_names},
-        error::HttpError,
-        request::{context::Call, json_fields::Fields},
-        vault,
-    },
-    LoggedIn, Shown,
-    binding::Granted,
-    log_in,
-};
+use super::super::acl::json::NewSecret;
+use super::super::acl::json::granted_names;
+use super::super::error::HttpError;
+use super::super::request::context::Call;
+use carrack_base::json_fields::Fields;
+use super::super::vault;
+use super::LoggedIn;
+use super::Shown;
+use carrack_integrations::auth::binding_rules::Granted;
+use super::log_in;
 
 /// What the logins of other auth methods of Vault's consist of, and their names.
 const NOT_HERE: [(&str, &str); 5] = [
@@ -44,7 +43,7 @@ struct Auth {
 }
 
 /// `POST /v1/auth/<auth method>/login`
-pub(in crate::http) async fn login(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the login", &call.body)?;
     let (role, jwt) = (fields.some_text("role")?, fields.some_text("jwt")?);
     for (field, method) in NOT_HERE {
@@ -81,7 +80,7 @@ pub(in crate::http) async fn login(call: Call) -> Result<Response, HttpError> {
 }
 
 /// What the binding rules give under the name of the role that the login asks for.
-pub(super) fn of_role(granted: Vec<Granted>, role: &str, state: &State) -> Result<Vec<Granted>, HttpError> {
+pub(crate) fn of_role(granted: Vec<Granted>, role: &str, state: &State) -> Result<Vec<Granted>, HttpError> {
     let (fitting, others): (Vec<Granted>, Vec<Granted>) =
         granted.into_iter().partition(|granted| granted.is_called(role));
     if !fitting.is_empty() {

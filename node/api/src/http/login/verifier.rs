@@ -7,26 +7,24 @@ use carrack_integrations::auth::kubernetes::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    super::{
-        error::{HttpError, RETRY_AFTER},
-        request::context::Call,
-    },
-    auth_methods::read_config,
-    binding::interpolated,
-    jwt::JwtMethod,
-    keys::VerifyError,
-    kubernetes,
-    selectors::SelectorCache,
-    unix::{CALLER, UNIX},
-};
+use super::super::error::HttpError;
+use super::super::error::RETRY_AFTER;
+use super::super::request::context::Call;
+use super::auth_methods::read_config;
+use carrack_integrations::auth::binding_rules::interpolated;
+use carrack_integrations::auth::jwt::JwtMethod;
+use carrack_integrations::auth::jwt::key_cache::VerifyError;
+use super::kubernetes;
+use carrack_integrations::auth::selector_cache::SelectorCache;
+use super::unix::CALLER;
+use super::unix::UNIX;
 
 /// What selectors and bind names can ask of a service account, and of the pod that shows its token.
 const ACCOUNT: [&str; 6] =
     ["serviceaccount.namespace", "serviceaccount.name", "serviceaccount.uid", "pod.name", "pod.uid", "pod.node"];
 
 /// An auth method's settings.
-pub(super) enum Platform {
+pub(crate) enum Platform {
     Jwt(Box<JwtMethod>),
     Kubernetes(Box<Settings>),
     /// The kernel of an agent's host.
@@ -34,17 +32,17 @@ pub(super) enum Platform {
 }
 
 /// What a login has proven.
-pub(super) struct Proof {
+pub(crate) struct Proof {
     /// As selectors and bind names ask for it.
-    pub(super) fields: Value,
+    pub(crate) fields: Value,
     /// In Kubernetes: who it is.
-    pub(super) account: Option<Account>,
+    pub(crate) account: Option<Account>,
     /// What its operator should know.
-    pub(super) note: Option<String>,
+    pub(crate) note: Option<String>,
 }
 
 impl Platform {
-    pub(super) fn of(method: &AuthMethod) -> Result<Self, HttpError> {
+    pub(crate) fn of(method: &AuthMethod) -> Result<Self, HttpError> {
         match &*method.kind {
             KUBERNETES => kubernetes::stored(method).map(|settings| Self::Kubernetes(Box::new(settings))),
             UNIX => Ok(Self::Unix),
@@ -53,7 +51,7 @@ impl Platform {
     }
 
     /// What selectors can ask for; bind names can too, unless it is a list.
-    pub(super) fn variables(&self) -> Vec<String> {
+    pub(crate) fn variables(&self) -> Vec<String> {
         match self {
             Self::Jwt(method) => method.variables(),
             Self::Kubernetes(_) => ACCOUNT.map(Into::into).into(),
@@ -62,7 +60,7 @@ impl Platform {
     }
 
     /// The namespace in which what rules name lies, where they name none: the first rule about namespaces that chooses the login says it.
-    pub(super) fn namespace(
+    pub(crate) fn namespace(
         &self,
         method: &AuthMethod,
         fields: &Value,
@@ -86,7 +84,7 @@ impl Platform {
     }
 
     /// Where the variables come from, in an error about one.
-    pub(super) const fn source(&self) -> &'static str {
+    pub(crate) const fn source(&self) -> &'static str {
         match self {
             Self::Jwt(_) => "the ClaimMappings of the auth method give",
             Self::Kubernetes(_) => "Kubernetes proves",
@@ -95,7 +93,7 @@ impl Platform {
     }
 
     /// What a shown token proves.
-    pub(super) async fn prove(&self, call: &Call, method: &AuthMethod, shown: &str) -> Result<Proof, HttpError> {
+    pub(crate) async fn prove(&self, call: &Call, method: &AuthMethod, shown: &str) -> Result<Proof, HttpError> {
         if matches!(self, Self::Unix) {
             return Err(HttpError::BadRequest(format!(
                 "the auth method `{}` takes the word of a host's kernel: programs are known at the socket of their agent (listen.socket), \

@@ -15,10 +15,9 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::raft;
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, json_fields::Fields},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use carrack_base::json_fields::Fields;
 
 /// A leader has compared the clocks within this.
 const RECORDED_WITHIN: Duration = Duration::from_secs(10);

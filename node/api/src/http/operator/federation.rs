@@ -28,10 +28,9 @@ use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::raft;
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, json_fields::Fields},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use carrack_base::json_fields::Fields;
 
 /// The most hidden tokens that are shown: a person looks at a few, and mends their cause.
 const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;

@@ -14,13 +14,10 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::{raft, replica_status::Standing};
-use crate::http::{
-    error::HttpError,
-    request::{
-        context::{Call, View},
-        json_fields::Fields,
-    },
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use crate::http::request::context::View;
+use carrack_base::json_fields::Fields;
 
 /// How long the answer waits for a removal, which the leader carries out step by step.
 const REMOVAL_WITHIN: Duration = Duration::from_secs(15);

@@ -31,12 +31,11 @@ use super::{
     federation, federation::SecondaryEntry, health, integration_problems, members, members::MemberEntry, raft,
     replica_status::Standing, snapshot_transfers, snapshot_transfers::TransferEntry, upgrade, upgrade::UpgradeEntry,
 };
-use crate::http::{
-    ca::revoked_issuers::revoked_issuer_advice,
-    error::HttpError,
-    login::{jwt, namespace_references},
-    request::context::Call,
-};
+use crate::http::ca::revoked_issuers::revoked_issuer_advice;
+use crate::http::error::HttpError;
+use carrack_integrations::auth::jwt;
+use crate::http::login::namespace_references;
+use crate::http::request::context::Call;
 
 /// With more of them the cause is one: the network, or the servers.
 const OVERDUE_AGENTS_SHOWN: usize = 5;
@@ -189,7 +188,7 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     problems.extend(settings::mismatches(context, state));
     problems.extend(privileged_anonymous_token(state));
     problems.extend(namespace_references::problems(state));
-    problems.extend(jwt::warnings::problems(state));
+    problems.extend(crate::http::login::jwt_warnings::problems(state));
     problems.extend(call.edge.selectors.problems(state));
     problems.extend(refused(call, state));
     problems.extend(context.replica.differing());

@@ -54,7 +54,7 @@ struct Health {
 }
 
 /// `GET /v1/sys/health`
-pub(in crate::http) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let context = &call.edge.context;
     let applied = context.replica.state();
     let state = &applied.state;

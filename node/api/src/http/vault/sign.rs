@@ -18,15 +18,12 @@ use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest,
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{
-    super::{
-        error::HttpError,
-        request::{context::Call, json_fields::Fields},
-    },
-    advice::refused,
-    chain::up_to_root,
-    data,
-};
+use super::super::error::HttpError;
+use super::super::request::context::Call;
+use carrack_base::json_fields::Fields;
+use super::advice::refused;
+use super::chain::up_to_root;
+use super::data;
 
 /// PEM needs four characters for three bytes, and some for lines and labels.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
@@ -132,7 +129,7 @@ fn texts(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
 }
 
 /// `POST /v1/<mount>/sign/<service>`
-pub(in crate::http) async fn sign(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
     let asked = Asked::read(&call.body)?;
     let (own, context) = (&call.edge.context.identity, &call.edge.context);
     let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), call.service()?.clone());

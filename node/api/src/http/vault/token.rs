@@ -66,13 +66,13 @@ impl Own {
 }
 
 /// `GET /v1/auth/token/lookup-self`: as Vault's, and no other answer here, it repeats the token to whoever has just shown it.
-pub(in crate::http) async fn look_up(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn look_up(call: Call) -> Result<Response, HttpError> {
     let view = call.view().await?;
     data(&call, Own::of(view.token()?, view.state(), &call), Vec::new())
 }
 
 /// `POST /v1/auth/token/revoke-self`
-pub(in crate::http) async fn revoke(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     end_login(&call).await?;
     Ok(Answer::empty().with_status(StatusCode::NO_CONTENT).into_response())
 }

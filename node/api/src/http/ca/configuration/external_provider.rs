@@ -21,14 +21,13 @@ use carrack_raft::error_chain::chain_of;
 use serde_json::{Map, Value, json};
 
 use super::{AWS, HSM, PROVIDERS, VAULT};
-use crate::http::{
-    error::HttpError,
-    request::{context::Call, json_fields::Fields},
-};
+use crate::http::error::HttpError;
+use crate::http::request::context::Call;
+use carrack_base::json_fields::Fields;
 
 /// What the provider that is asked for means for the root.
 #[derive(Default)]
-pub(in crate::http) struct Chosen {
+pub(crate) struct Chosen {
     /// What is to be recorded first, and the record that it replaces.
     pub(super) record: Option<(Revision, Box<OutsideProvider>)>,
     /// The provider that the root moves to; `None`: it stays where it is.
@@ -106,7 +105,7 @@ impl Chosen {
     }
 
     /// The record of settings, and the settings with the secrets that were left out: one that is there, if it is the same place.
-    pub(in crate::http) fn recorded(
+    pub(crate) fn recorded(
         call: &Call,
         state: &State,
         request: &RootRequest,
@@ -146,15 +145,15 @@ fn at_place<'a>(state: &'a State, settings: &Settings) -> Option<&'a OutsideProv
 }
 
 /// The record of a provider.
-pub(in crate::http) struct Recorded {
+pub(crate) struct Recorded {
     /// The provider's id.
-    pub(in crate::http) id: String,
+    pub(crate) id: String,
     /// What is to be written, and what it replaces; `None`: it is recorded so.
-    pub(in crate::http) new: Option<(Revision, Box<OutsideProvider>)>,
+    pub(crate) new: Option<(Revision, Box<OutsideProvider>)>,
 }
 
 /// The settings of a provider outside of the servers; `None`: the servers hold the root.
-pub(in crate::http) fn read_settings(provider: &str, keys: &mut Fields) -> Result<Option<Settings>, HttpError> {
+pub(crate) fn read_settings(provider: &str, keys: &mut Fields) -> Result<Option<Settings>, HttpError> {
     match provider {
         VAULT => read_vault(keys).map(Some),
         HSM => read_hsm(keys).map(Some),

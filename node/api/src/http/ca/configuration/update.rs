@@ -12,10 +12,9 @@ use super::{
     PROVIDER,
     external_provider::{read_settings, without_secrets},
 };
-use crate::http::{
-    error::HttpError,
-    request::json_fields::{Fields, json},
-};
+use crate::http::error::HttpError;
+use carrack_base::json_fields::Fields;
+use carrack_base::json_fields::json;
 
 /// What is asked for.
 pub(super) struct Wanted {
@@ -67,7 +66,7 @@ impl Key {
 
 /// A request with a root's key, or with what opens another CA, goes to no other datacenter: its servers would see that. What goes is what was
 /// read, and nothing that stands in the text beside that.
-pub(in crate::http) fn passed_on(body: &[u8]) -> Result<Bytes, HttpError> {
+pub(crate) fn passed_on(body: &[u8]) -> Result<Bytes, HttpError> {
     let wanted = Wanted::read(body)?;
     if wanted.outside.is_some() {
         return Err(HttpError::BadRequest(

@@ -49,7 +49,7 @@ struct UnconfirmedEntry {
 }
 
 /// The handler. It waits for the primary's state at the time of the request, not for later changes.
-pub(in crate::http) async fn wait(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn wait(call: Call) -> Result<Response, HttpError> {
     let subject = match call.text() {
         "halt" => Subject::Halt,
         "roots" => Subject::Roots,

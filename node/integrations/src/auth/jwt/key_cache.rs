@@ -16,9 +16,10 @@ use carrack_base::{
 };
 use tokio::{sync::watch, time::Instant};
 
-pub(super) use self::fetch::KeyEndpoint;
+pub(crate) use self::fetch::KeyEndpoint;
 use self::fetch::ProviderKeys;
-use super::jwt::{KeySource, static_keys};
+use super::KeySource;
+use super::static_keys;
 
 /// A login refreshes older keys in the background, so that a key that the provider has withdrawn stops working.
 const REFRESH_AFTER: Duration = Duration::from_secs(300);
@@ -33,7 +34,7 @@ const ENDPOINTS_MAX: usize = METHODS_MAX;
 
 /// The reason why a token's signature was not verified.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum VerifyError {
+pub(crate) enum VerifyError {
     /// The available keys do not verify the token.
     Refused(String),
     /// No keys are available. The login may succeed later.
@@ -41,10 +42,10 @@ pub(super) enum VerifyError {
 }
 
 /// A token with a valid signature.
-pub(super) struct VerifiedToken<'a> {
-    pub(super) payload: VerifiedPayload<'a>,
+pub(crate) struct VerifiedToken<'a> {
+    pub(crate) payload: VerifiedPayload<'a>,
     /// The `issuer` of the discovery document that led to the key.
-    pub(super) discovered_issuer: Option<String>,
+    pub(crate) discovered_issuer: Option<String>,
 }
 
 #[derive(Clone, Default)]
@@ -90,13 +91,13 @@ struct CacheEntry {
 
 /// The key sets of all auth methods with `JWKSURL` or `OIDCDiscoveryURL`.
 #[derive(Default)]
-pub(in crate::http) struct PlatformKeys {
+pub(crate) struct PlatformKeys {
     entries: Mutex<BTreeMap<KeyEndpoint, CacheEntry>>,
 }
 
 impl PlatformKeys {
     /// Verifies the signature. A login waits for a fetch only if no cached key verifies its token.
-    pub(super) async fn verify<'a>(
+    pub(crate) async fn verify<'a>(
         &self,
         source: &KeySource,
         token: &SignedToken<'a>,

@@ -2,10 +2,13 @@
 
 use carrack_authority::{State, login::AuthMethod};
 
-use super::{super::verifier::Platform, JwtMethod, KeySource, static_keys};
+use super::verifier::Platform;
+use carrack_integrations::auth::jwt::JwtMethod;
+use carrack_integrations::auth::jwt::KeySource;
+use carrack_integrations::auth::jwt::static_keys;
 
 /// The warning in the response to writing a method. It is `None` for other types of method.
-pub(in crate::http) fn on_write(method: &AuthMethod) -> Option<String> {
+pub(crate) fn on_write(method: &AuthMethod) -> Option<String> {
     let settings = settings_of(method)?;
     match &settings.keys {
         KeySource::Static(texts) => Some(format!("JWTValidationPubKeys: {}", static_keys(texts).ok()?.warning()?)),
@@ -14,7 +17,7 @@ pub(in crate::http) fn on_write(method: &AuthMethod) -> Option<String> {
 }
 
 /// One `status` problem for each method that accepts tokens for any audience.
-pub(in crate::http) fn problems(state: &State) -> Vec<String> {
+pub(crate) fn problems(state: &State) -> Vec<String> {
     state.logins().methods().filter_map(|method| any_audience(method, &*settings_of(method)?)).collect()
 }
 

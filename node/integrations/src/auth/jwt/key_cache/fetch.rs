@@ -6,7 +6,9 @@ use carrack_base::{
     jwt::{key_set::KeySet, printable},
     log,
 };
-use carrack_integrations::auth::endpoint::{Remote, body_of, failed};
+use crate::auth::endpoint::Remote;
+use crate::auth::endpoint::body_of;
+use crate::auth::endpoint::failed;
 use reqwest::Url;
 use serde_json::Value;
 
@@ -17,7 +19,7 @@ const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The location of a key set. The two kinds never share a cache entry, even for the same URL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::http::login) enum KeyEndpoint {
+pub(crate) enum KeyEndpoint {
     /// `JWKSURL`
     Jwks(Remote),
     /// `OIDCDiscoveryURL`
@@ -31,7 +33,7 @@ pub(super) struct ProviderKeys {
 }
 
 impl KeyEndpoint {
-    pub(in crate::http::login) const fn remote(&self) -> &Remote {
+    pub(crate) const fn remote(&self) -> &Remote {
         let (Self::Jwks(remote) | Self::Discovery(remote)) = self;
         remote
     }

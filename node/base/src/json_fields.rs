@@ -4,13 +4,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::redacted::Given;
-use carrack_base::{
-    config::{duration, rate},
-    input_file,
-};
+use crate::config::duration;
+use crate::config::rate;
+use crate::input_file;
 use serde_json::{Map, Value};
 
-use crate::http::error::HttpError;
+use carrack_api::http::error::HttpError;
 
 /// The fields of one object that were not taken yet.
 #[derive(Debug)]

@@ -4,12 +4,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::{Json, Router, http::StatusCode, response::Redirect, routing::get};
 use carrack_base::jwt::{algorithm::Algorithm, token::UnverifiedToken};
-use carrack_integrations::auth::endpoint::Remote;
+use crate::auth::endpoint::Remote;
 use futures::{FutureExt, future::join_all};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::{super::jwt::tests::Issuer, *};
+use super::super::tests::Issuer;
+use super::*;
 
 #[derive(Clone)]
 enum Reply {

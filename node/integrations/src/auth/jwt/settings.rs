@@ -8,26 +8,27 @@ use carrack_base::{
     jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
     keys::public::{blocks, expect_public},
 };
-use carrack_integrations::auth::endpoint::Remote;
+use crate::auth::endpoint::Remote;
 use serde_json::Value;
 
 use super::{JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
-use crate::http::{error::HttpError, request::json_fields::Fields};
+use carrack_api::http::error::HttpError;
+use carrack_base::json_fields::Fields;
 
 /// Consul's default for `ExpirationLeeway` and `NotBeforeLeeway`.
 const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);
 /// Consul's default for `ClockSkewLeeway`.
 const DEFAULT_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// The maximum number of audiences, and of claim mappings of each kind.
-pub(super) const LIST_MAX: usize = 64;
+pub(crate) const LIST_MAX: usize = 64;
 
-pub(super) fn invalid(reason: impl std::fmt::Display) -> HttpError {
+pub(crate) fn invalid(reason: impl std::fmt::Display) -> HttpError {
     HttpError::BadRequest(format!("Invalid Auth Method: {reason}"))
 }
 
 impl JwtMethod {
     /// Validates settings that a client is writing.
-    pub(in crate::http) fn check(config: Value) -> Result<(), HttpError> {
+    pub(crate) fn check(config: Value) -> Result<(), HttpError> {
         match Self::read(config)?.keys {
             KeySource::Static(texts) => check_static_keys(&texts).map(drop).map_err(invalid),
             KeySource::Remote(_) => Ok(()),
@@ -35,7 +36,7 @@ impl JwtMethod {
     }
 
     /// Parses new or stored settings.
-    pub(in crate::http) fn read(config: Value) -> Result<Self, HttpError> {
+    pub(crate) fn read(config: Value) -> Result<Self, HttpError> {
         let mut fields = Fields::of_value("Config", config)?;
         let keys = key_source(&mut fields)?;
         let names = strings(&mut fields, "JWTSupportedAlgs")?;
@@ -120,7 +121,7 @@ fn algorithm(name: &str) -> Result<Algorithm, HttpError> {
 }
 
 /// Parses `JWTValidationPubKeys`. This only decodes base64, which costs too little to cache.
-pub(in crate::http::login) fn static_keys(texts: &[String]) -> Result<KeySet, String> {
+pub(crate) fn static_keys(texts: &[String]) -> Result<KeySet, String> {
     let mut keys = KeySet::default();
     for (index, text) in texts.iter().enumerate() {
         keys.add_text(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
@@ -129,7 +130,7 @@ pub(in crate::http::login) fn static_keys(texts: &[String]) -> Result<KeySet, St
 }
 
 /// Rejects private keys and malformed PEM blocks, and returns the number of usable keys.
-pub(super) fn check_static_keys(texts: &[String]) -> Result<usize, String> {
+pub(crate) fn check_static_keys(texts: &[String]) -> Result<usize, String> {
     for (index, text) in texts.iter().enumerate() {
         expect_public(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
         let mut keys = KeySet::default();

@@ -1,9 +1,9 @@
 //! Auth methods of type `jwt`: their settings, which are Consul's, and the validation of a token's claims.
 
+pub(crate) mod key_cache;
 mod mappings;
 pub mod parsing;
 mod settings;
-pub(in crate::http) mod warnings;
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use carrack_base::jwt::{
 use serde_json::Value;
 
 use self::mappings::ClaimMappings;
-pub(super) use self::settings::static_keys;
-use super::keys::KeyEndpoint;
+pub(crate) use self::settings::static_keys;
+use self::key_cache::KeyEndpoint;
 
 /// The source of a method's public keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum KeySource {
+pub(crate) enum KeySource {
     /// `JWTValidationPubKeys`: each entry is PEM or a JWKS document.
     Static(Vec<String>),
     Remote(KeyEndpoint),
@@ -28,8 +28,8 @@ pub(super) enum KeySource {
 
 /// The settings of a method.
 #[derive(Clone, Debug)]
-pub(in crate::http) struct JwtMethod {
-    pub(super) keys: KeySource,
+pub(crate) struct JwtMethod {
+    pub(crate) keys: KeySource,
     algorithms: Vec<Algorithm>,
     issuer: Option<String>,
     audiences: Vec<String>,
@@ -41,17 +41,17 @@ pub(in crate::http) struct JwtMethod {
 
 impl JwtMethod {
     /// The variables that selectors and bind names can use.
-    pub(super) fn variables(&self) -> Vec<String> {
+    pub(crate) fn variables(&self) -> Vec<String> {
         self.mappings.variables()
     }
 
     /// Checks the header. This comes first, so that an unacceptable token never causes a key fetch.
-    pub(super) fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
+    pub(crate) fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
         token.check(&self.algorithms).map_err(|error| error.to_string())
     }
 
     /// Validates the claims and returns the mapped fields. An error never contains a claim value other than a time.
-    pub(super) fn check_claims(
+    pub(crate) fn check_claims(
         &self,
         payload: &VerifiedPayload<'_>,
         discovered_issuer: Option<&str>,
@@ -113,4 +113,4 @@ impl JwtMethod {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

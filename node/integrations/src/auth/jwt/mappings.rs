@@ -5,30 +5,31 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::settings::{LIST_MAX, invalid};
-use crate::http::{error::HttpError, request::json_fields::Fields};
+use carrack_api::http::error::HttpError;
+use carrack_base::json_fields::Fields;
 
 /// 2^53. From this magnitude on, different integers parse to the same `f64`.
 const EXACT_FLOAT_LIMIT: f64 = 9_007_199_254_740_992.0;
 
 /// Each map goes from a claim name or JSON pointer to a field name.
 #[derive(Clone, Debug)]
-pub(super) struct ClaimMappings {
+pub(crate) struct ClaimMappings {
     values: BTreeMap<String, String>,
     lists: BTreeMap<String, String>,
 }
 
 impl ClaimMappings {
-    pub(super) fn take(fields: &mut Fields) -> Result<Self, HttpError> {
+    pub(crate) fn take(fields: &mut Fields) -> Result<Self, HttpError> {
         Ok(Self { values: take_map(fields, "ClaimMappings")?, lists: take_map(fields, "ListClaimMappings")? })
     }
 
-    pub(super) fn variables(&self) -> Vec<String> {
+    pub(crate) fn variables(&self) -> Vec<String> {
         let values = self.values.values().map(|name| format!("value.{name}"));
         values.chain(self.lists.values().map(|name| format!("list.{name}"))).collect()
     }
 
     /// An absent or null claim is omitted from `value`, so that a selector can test its presence. In `list` it is empty.
-    pub(super) fn apply(&self, claims: &Value) -> Result<Value, String> {
+    pub(crate) fn apply(&self, claims: &Value) -> Result<Value, String> {
         let (mut values, mut lists) = (Map::new(), Map::new());
         for (claim, name) in &self.values {
             let Some(value) = find(claims, claim) else {

@@ -10,19 +10,19 @@ use super::{
 };
 
 /// Signs tokens with an Ed25519 key.
-pub(in crate::http::login) struct Issuer(KeyPair);
+pub(crate) struct Issuer(KeyPair);
 
 impl Issuer {
-    pub(in crate::http::login) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap())
     }
 
-    pub(in crate::http::login) fn jwks(&self, id: &str) -> Value {
+    pub(crate) fn jwks(&self, id: &str) -> Value {
         let x = URL_SAFE_NO_PAD.encode(self.0.der_bytes());
         json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "kid": id, "x": x }] })
     }
 
-    pub(in crate::http::login) fn sign(&self, header: Value, claims: &str) -> String {
+    pub(crate) fn sign(&self, header: Value, claims: &str) -> String {
         let header = merge(json!({ "alg": "EdDSA" }), header).to_string();
         let input = [&header, claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
         format!("{input}.{}", URL_SAFE_NO_PAD.encode(self.0.sign(input.as_bytes()).unwrap()))
