@@ -7,6 +7,8 @@ use uuid::Uuid;
 
 use crate::{acl::rules::Rule, id::Revision, spiffe::Name};
 
+/// The name of the built-in policy that grants every permission.
+pub const GLOBAL_MANAGEMENT: &str = "global-management";
 /// The most policies of a datacenter.
 pub const POLICIES_MAX: usize = 10_000;
 /// The longest HCL text.

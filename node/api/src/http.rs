@@ -22,10 +22,10 @@ mod vault;
 
 use std::sync::Arc;
 
-pub use carrack_integrations::auth::jwt::parsing as jwt_parsing;
-pub use self::login::unix;
-pub use self::state::Edge;
-pub use self::state::Listener;
+pub use self::{
+    login::unix,
+    state::{Edge, Listener},
+};
 
 /// The routes of one listener.
 pub fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {

@@ -1,7 +1,5 @@
 //! The edges: what clients of every kind see. Untrusted input becomes a verified type here, before it touches anything.
 
-#![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
-
 pub mod grpc;
 pub mod http;
 pub mod mesh_ca;

@@ -39,11 +39,11 @@ enum Node {
 }
 
 /// Where a value stands: the names on the way to it.
-pub(crate) type Selector = Vec<String>;
+pub type Selector = Vec<String>;
 
 /// What is asked of a value.
 #[derive(Clone, Debug)]
-pub(crate) enum Test {
+pub enum Test {
     Is(String),
     Contains(String),
     Matches(Regex),
@@ -62,7 +62,7 @@ impl Expression {
     }
 
     /// Whether feature level 2, which dropped backslashes in double quotes, read it differently.
-    pub(crate) const fn has_changed_meaning(&self) -> bool {
+    pub const fn has_changed_meaning(&self) -> bool {
         self.has_changed_meaning
     }
 
@@ -72,12 +72,12 @@ impl Expression {
     }
 
     /// Evaluates a filter on a row. An absent field is empty, and equal to nothing. Rows omit their empty lists; `is_list` knows their names.
-    pub(crate) fn holds_of_row(&self, row: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
+    pub fn holds_of_row(&self, row: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
         self.root.holds(row, &Value::Null, is_list)
     }
 
     /// Every field that it reads, with the test that it applies.
-    pub(crate) fn tests(&self) -> Vec<(&Selector, &Test)> {
+    pub fn tests(&self) -> Vec<(&Selector, &Test)> {
         self.root.tests()
     }
 }

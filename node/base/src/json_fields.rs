@@ -3,13 +3,25 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use crate::{
+    config::{duration, rate},
+    input_file,
+};
 use carrack_authority::redacted::Given;
-use crate::config::duration;
-use crate::config::rate;
-use crate::input_file;
 use serde_json::{Map, Value};
 
-use carrack_api::http::error::HttpError;
+/// A JSON object does not have the expected fields.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FieldError {
+    /// The JSON is invalid, or a field has the wrong type.
+    #[error("{0}")]
+    Malformed(String),
+    #[error("{what} has the unknown field `{field}`; known are {known}")]
+    Unknown { what: &'static str, field: String, known: String },
+    /// The field belongs to a Consul feature that carrack does not have.
+    #[error("{0}")]
+    Unsupported(String),
+}
 
 /// The fields of one object that were not taken yet.
 #[derive(Debug)]
@@ -20,17 +32,17 @@ pub struct Fields {
 }
 
 /// The JSON of a body, which may be a file as an editor has saved it.
-pub fn json(body: &[u8]) -> Result<Value, HttpError> {
+pub fn json(body: &[u8]) -> Result<Value, FieldError> {
     let text = input_file::decode(body).ok();
     serde_json::from_slice(text.as_ref().map_or(body, |text| text.as_bytes())).map_err(|error| {
         let (line, column) = (error.line(), error.column());
-        HttpError::BadBody(format!("the body is not JSON (line {line}, column {column})"))
+        FieldError::Malformed(format!("the body is not JSON (line {line}, column {column})"))
     })
 }
 
 impl Fields {
     /// Reads a body. An empty one counts as `{}`, as with Consul.
-    pub fn of_body(what: &'static str, body: &[u8]) -> Result<Self, HttpError> {
+    pub fn of_body(what: &'static str, body: &[u8]) -> Result<Self, FieldError> {
         if body.trim_ascii().is_empty() {
             return Self::of_map(what, Map::new());
         }
@@ -39,20 +51,20 @@ impl Fields {
     }
 
     /// Reads a value, which must be an object.
-    pub fn of_value(what: &'static str, value: Value) -> Result<Self, HttpError> {
+    pub fn of_value(what: &'static str, value: Value) -> Result<Self, FieldError> {
         match value {
             Value::Object(map) => Self::of_map(what, map),
             Value::Null => Self::of_map(what, Map::new()),
-            _ => Err(HttpError::BadBody(format!("{what} must be an object"))),
+            _ => Err(FieldError::Malformed(format!("{what} must be an object"))),
         }
     }
 
-    fn of_map(what: &'static str, map: Map<String, Value>) -> Result<Self, HttpError> {
+    fn of_map(what: &'static str, map: Map<String, Value>) -> Result<Self, FieldError> {
         let mut left = BTreeMap::new();
         for (name, value) in map {
             if left.insert(normal(&name), (name.clone(), value)).is_some() {
                 let name = Given::new(&name);
-                return Err(HttpError::BadBody(format!("{what} has the field `{name}` twice")));
+                return Err(FieldError::Malformed(format!("{what} has the field `{name}` twice")));
             }
         }
         Ok(Self { what, left, known: Vec::new() })
@@ -70,7 +82,7 @@ impl Fields {
     }
 
     /// Takes a text.
-    pub fn text(&mut self, name: &'static str) -> Result<Option<String>, HttpError> {
+    pub fn text(&mut self, name: &'static str) -> Result<Option<String>, FieldError> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
@@ -79,12 +91,12 @@ impl Fields {
     }
 
     /// Takes a text; an empty one counts as absent, as Go's clients send it.
-    pub fn some_text(&mut self, name: &'static str) -> Result<Option<String>, HttpError> {
+    pub fn some_text(&mut self, name: &'static str) -> Result<Option<String>, FieldError> {
         Ok(self.text(name)?.filter(|text| !text.is_empty()))
     }
 
     /// Takes yes or no; the words in a string count, as HCL's clients send them.
-    pub fn flag(&mut self, name: &'static str) -> Result<Option<bool>, HttpError> {
+    pub fn flag(&mut self, name: &'static str) -> Result<Option<bool>, FieldError> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::Bool(flag)) => Ok(Some(flag)),
@@ -95,7 +107,7 @@ impl Fields {
     }
 
     /// Takes a whole number that is not negative; digits in a string count, as HCL's clients send them.
-    pub fn number(&mut self, name: &'static str) -> Result<Option<u32>, HttpError> {
+    pub fn number(&mut self, name: &'static str) -> Result<Option<u32>, FieldError> {
         let number = match self.take(name) {
             None => return Ok(None),
             Some(Value::Number(number)) => whole(&number),
@@ -106,7 +118,7 @@ impl Fields {
     }
 
     /// Takes a rate, which may have a fraction: the next whole number, so that a small one is not none.
-    pub fn rate(&mut self, name: &'static str) -> Result<Option<u32>, HttpError> {
+    pub fn rate(&mut self, name: &'static str) -> Result<Option<u32>, FieldError> {
         let rate = match self.take(name) {
             None => return Ok(None),
             Some(Value::Number(number)) => rate::parse(&number.to_string()),
@@ -117,7 +129,7 @@ impl Fields {
     }
 
     /// Takes an index of the log; zero counts as absent, as Go's clients send it.
-    pub fn index(&mut self, name: &'static str) -> Result<Option<u64>, HttpError> {
+    pub fn index(&mut self, name: &'static str) -> Result<Option<u64>, FieldError> {
         let index = match self.take(name) {
             None => return Ok(None),
             Some(Value::Number(number)) => number.as_u64(),
@@ -128,12 +140,12 @@ impl Fields {
     }
 
     /// Takes a span: text such as `72h`, or Go's nanoseconds. Empty and zero count as absent.
-    pub fn span(&mut self, name: &'static str) -> Result<Option<Duration>, HttpError> {
+    pub fn span(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
         Ok(self.span_or_zero(name)?.filter(|span| !span.is_zero()))
     }
 
     /// The same, where zero means something.
-    pub fn span_or_zero(&mut self, name: &'static str) -> Result<Option<Duration>, HttpError> {
+    pub fn span_or_zero(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
         let span = match self.take(name) {
             None => return Ok(None),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),
@@ -145,7 +157,7 @@ impl Fields {
     }
 
     /// Takes a list.
-    pub fn list(&mut self, name: &'static str) -> Result<Vec<Value>, HttpError> {
+    pub fn list(&mut self, name: &'static str) -> Result<Vec<Value>, FieldError> {
         match self.take(name) {
             None => Ok(Vec::new()),
             Some(Value::Array(list)) => Ok(list),
@@ -154,7 +166,7 @@ impl Fields {
     }
 
     /// Takes a list of texts.
-    pub fn texts(&mut self, name: &'static str) -> Result<Vec<String>, HttpError> {
+    pub fn texts(&mut self, name: &'static str) -> Result<Vec<String>, FieldError> {
         let texts = self.list(name)?.into_iter().map(|value| match value {
             Value::String(text) => Some(text),
             _ => None,
@@ -175,7 +187,7 @@ impl Fields {
     }
 
     /// Refuses a field of Consul's that this version does not have, unless it says nothing.
-    pub fn refuse_unless_empty(&mut self, name: &'static str) -> Result<(), HttpError> {
+    pub fn refuse_unless_empty(&mut self, name: &'static str) -> Result<(), FieldError> {
         let says_nothing = match self.take(name) {
             None | Some(Value::Bool(false)) => true,
             Some(Value::String(text)) => text.is_empty() || text == "default",
@@ -184,18 +196,18 @@ impl Fields {
             Some(_) => false,
         };
         let text = || format!("{} has `{name}`, which is not offered here: leave it out", self.what);
-        if says_nothing { Ok(()) } else { Err(HttpError::NotImplemented(text())) }
+        if says_nothing { Ok(()) } else { Err(FieldError::Unsupported(text())) }
     }
 
     /// Refuses whatever was not taken.
-    pub fn finish(self) -> Result<(), HttpError> {
+    pub fn finish(self) -> Result<(), FieldError> {
         let Some((name, _)) = self.left.into_values().next() else { return Ok(()) };
         let field = Given::new(&name).to_string();
-        Err(HttpError::UnknownField { what: self.what, field, known: self.known.join(", ") })
+        Err(FieldError::Unknown { what: self.what, field, known: self.known.join(", ") })
     }
 
-    fn wrong(&self, name: &str, form: &str) -> HttpError {
-        HttpError::BadBody(format!("the field `{name}` of {} must be {form}", self.what))
+    fn wrong(&self, name: &str, form: &str) -> FieldError {
+        FieldError::Malformed(format!("the field `{name}` of {} must be {form}", self.what))
     }
 }
 
@@ -245,10 +257,7 @@ mod tests {
         fields.text("Description").unwrap();
         fields.ignore(&["Hash"]);
         let refusal = fields.finish().unwrap_err().to_string();
-        assert_eq!(
-            refusal,
-            "Request decode failed: a token has the unknown field `Polices`; known are Description, Hash"
-        );
+        assert_eq!(refusal, "a token has the unknown field `Polices`; known are Description, Hash");
     }
 
     #[test]
@@ -298,7 +307,7 @@ mod tests {
             assert_eq!(fields(body).refuse_unless_empty("Roles"), Ok(()), "{body}");
         }
         let refused = fields(r#"{"Roles":[{"Name":"a"}]}"#).refuse_unless_empty("Roles");
-        assert!(matches!(refused, Err(HttpError::NotImplemented(_))));
+        assert!(matches!(refused, Err(FieldError::Unsupported(_))));
     }
 
     #[test]

@@ -1,15 +1,13 @@
 //! What every process of carrack has on its host: settings, the data directory, keys, TLS, sockets, logs and metrics.
 
-#![expect(missing_docs, reason = "only this workspace uses it as a library: a comment says what the code cannot")]
-
-pub mod json_fields;
-pub mod expression;
 pub mod config;
 pub mod data_directory;
+pub mod expression;
 pub mod http_date;
 pub mod http_proxy;
 pub mod input_file;
 pub mod jitter;
+pub mod json_fields;
 pub mod jwt;
 pub mod keys;
 pub mod leaf_files;

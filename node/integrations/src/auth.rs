@@ -1,8 +1,8 @@
-//! The platforms that say who a workload is, as this server asks them.
+//! Auth methods: verifies the credentials with which workloads log in, and applies binding rules to the result.
 
-pub(crate) mod selector_cache;
-pub(crate) mod jwt;
-pub(crate) mod binding_rules;
+pub mod binding_rules;
 pub mod endpoint;
 pub mod http_client;
+pub mod jwt;
 pub mod kubernetes;
+pub mod selector_cache;

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use carrack_api::http::jwt_parsing::parse_key_set;
 use carrack_fuzz::accepted;
+use carrack_integrations::auth::jwt::parsing::parse_key_set;
 use libfuzzer_sys::fuzz_target;
 use serde_json::Value;
 

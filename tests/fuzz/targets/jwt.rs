@@ -5,10 +5,10 @@
 use std::sync::LazyLock;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_api::http::jwt_parsing::verify_token;
 use carrack_authority::{key::Signer, x509::pem};
 use carrack_base::jwt::svid;
 use carrack_fuzz::{NOW, TestSigner, accepted};
+use carrack_integrations::auth::jwt::parsing::verify_token;
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};
 

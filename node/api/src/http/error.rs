@@ -17,11 +17,13 @@ use carrack_authority::{
         NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
     },
 };
+use carrack_base::json_fields::FieldError;
 use carrack_daemon::server::{
     enroll::one_time_token::CreateTokenError,
     error_reason::{ERROR_REASON, ErrorReason},
     issuance::service,
 };
+use carrack_integrations::auth::jwt::ConfigError;
 
 /// The header with the stable machine code of an error.
 pub const ERROR_CODE: HeaderName = HeaderName::from_static(service::ERROR_CODE);
@@ -42,15 +44,8 @@ pub enum HttpError {
     #[error("Request decode failed: {0}")]
     BadBody(String),
     /// A field that this route does not know.
-    #[error("Request decode failed: {what} has the unknown field `{field}`; known are {known}")]
-    UnknownField {
-        /// What was read.
-        what: &'static str,
-        /// The field.
-        field: String,
-        /// The fields that are known.
-        known: String,
-    },
+    #[error("Request decode failed: {0}")]
+    UnknownField(String),
     /// The request asks for a feature of Consul that carrack does not have, or not yet.
     #[error("{0}")]
     NotImplemented(String),
@@ -164,6 +159,25 @@ impl Unread {
     }
 }
 
+impl From<FieldError> for HttpError {
+    fn from(error: FieldError) -> Self {
+        match error {
+            FieldError::Malformed(text) => Self::BadBody(text),
+            FieldError::Unknown { .. } => Self::UnknownField(error.to_string()),
+            FieldError::Unsupported(text) => Self::NotImplemented(text),
+        }
+    }
+}
+
+impl From<ConfigError> for HttpError {
+    fn from(error: ConfigError) -> Self {
+        match error {
+            ConfigError::Field(error) => error.into(),
+            ConfigError::Invalid(_) => Self::BadRequest(error.to_string()),
+        }
+    }
+}
+
 impl From<CreateTokenError> for HttpError {
     fn from(error: CreateTokenError) -> Self {
         match error {
@@ -190,7 +204,7 @@ impl HttpError {
         match self {
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::BadBody(_) => (StatusCode::BAD_REQUEST, "bad_body"),
-            Self::UnknownField { .. } => (StatusCode::BAD_REQUEST, "unknown_field"),
+            Self::UnknownField(_) => (StatusCode::BAD_REQUEST, "unknown_field"),
             Self::NotImplemented(_) => (StatusCode::NOT_IMPLEMENTED, "not_implemented"),
             // Not 404: Consul's clients take that for "there is no such key", or service.
             Self::NotOffered(_) => (StatusCode::NOT_IMPLEMENTED, "not_offered"),

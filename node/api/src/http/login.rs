@@ -1,10 +1,10 @@
 //! Login: a workload shows what its platform has signed for it, and gets a token for what the binding rules say.
 
-pub(crate) mod jwt_warnings;
 pub(crate) mod agent;
 pub(crate) mod auth_methods;
 pub(crate) mod binding_rules;
 pub(crate) mod dry_run;
+pub(crate) mod jwt_warnings;
 mod kubernetes;
 pub(crate) mod namespace_references;
 mod selector_fields;
@@ -31,21 +31,24 @@ use carrack_integrations::auth::kubernetes::{
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-use carrack_integrations::auth::binding_rules::Granted;
-use self::dry_run::Tried;
-use self::dry_run::nothing_given;
-use self::dry_run::tried;
-use self::verifier::Platform;
-use self::verifier::Proof;
-use super::acl::token_request::with_namespace;
-use super::acl::tokens::answer_new;
-use super::acl::tokens::make_new;
-use super::error::HttpError;
-use super::request::context::Call;
-use super::request::context::View;
+use self::{
+    dry_run::{Tried, nothing_given, tried},
+    verifier::{Platform, Proof},
+};
+use super::{
+    acl::{
+        token_request::with_namespace,
+        tokens::{answer_new, make_new},
+    },
+    error::HttpError,
+    request::{
+        context::{Call, View},
+        uuids::random_uuid,
+        write_authorization::parse_namespace,
+    },
+};
 use carrack_base::json_fields::Fields;
-use super::request::uuids::random_uuid;
-use super::request::write_authorization::parse_namespace;
+use carrack_integrations::auth::binding_rules::Granted;
 
 /// The longest `Meta` of a login: it is the rest of the description of its token.
 const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - DESCRIPTION.len() - 2;

@@ -17,20 +17,21 @@ use carrack_base::log;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::acl::json;
-use super::acl::json::policy_links;
-use super::acl::json::role_links;
-use super::acl::links::Link;
-use super::acl::links::links;
-use super::acl::links::policies;
-use super::acl::links::roles;
-use super::error::HttpError;
-use super::login::namespace_references;
-use super::request::authorization::Need;
-use super::request::context::Call;
-use super::request::context::View;
+use super::{
+    acl::{
+        json,
+        json::{policy_links, role_links},
+        links::{Link, links, policies, roles},
+    },
+    error::HttpError,
+    login::namespace_references,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        uuids::random_uuid,
+    },
+};
 use carrack_base::json_fields::Fields;
-use super::request::uuids::random_uuid;
 
 /// A namespace as Consul's JSON has it.
 #[derive(Serialize)]

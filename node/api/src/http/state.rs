@@ -13,11 +13,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::acl::token_list_cache::SharedLists;
-use super::forwarding::permits::Forwarding;
-use carrack_integrations::auth::jwt::key_cache::PlatformKeys;
-use carrack_integrations::auth::selector_cache::SelectorCache;
-use super::request::authorization::Moment;
+use super::{acl::token_list_cache::SharedLists, forwarding::permits::Forwarding, request::authorization::Moment};
+use carrack_integrations::auth::{jwt::key_cache::PlatformKeys, selector_cache::SelectorCache};
 
 /// The most requests without a token that wait for a change at once: anybody can send them.
 const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;

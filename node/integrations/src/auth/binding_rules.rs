@@ -5,6 +5,7 @@ use carrack_authority::{
     acl::{
         NodeIdentity, PolicyId, RoleId, ServiceIdentity,
         namespace::{join, split},
+        policy::GLOBAL_MANAGEMENT,
     },
     login::{BindKind, BindingRule},
     redacted::Given,
@@ -12,12 +13,11 @@ use carrack_authority::{
 };
 use serde_json::Value;
 
-use carrack_api::http::acl::json::GLOBAL_MANAGEMENT;
 use super::selector_cache::SelectorCache;
 
 /// What a login gets by one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Granted {
+pub enum Granted {
     Service(ServiceIdentity),
     Node(NodeIdentity),
     Role(RoleId, String),
@@ -26,7 +26,7 @@ pub(crate) enum Granted {
 
 impl Granted {
     /// The namespace in which its token must lie.
-    pub(crate) fn namespace(&self) -> &str {
+    pub fn namespace(&self) -> &str {
         match self {
             Self::Service(identity) => identity.service.namespace(),
             Self::Node(_) => DEFAULT_NAMESPACE,
@@ -35,7 +35,7 @@ impl Granted {
     }
 
     /// Whether a role of this name is meant by it, with or without its namespace.
-    pub(crate) fn is_called(&self, role: &str) -> bool {
+    pub fn is_called(&self, role: &str) -> bool {
         let name = match self {
             Self::Service(identity) => identity.service.as_str(),
             Self::Node(identity) => identity.node.as_str(),
@@ -45,7 +45,7 @@ impl Granted {
     }
 
     /// As people read it.
-    pub(crate) fn text(&self, state: &State) -> String {
+    pub fn text(&self, state: &State) -> String {
         match self {
             // A bare name is ambiguous once there are other namespaces.
             Self::Service(ServiceIdentity { service, .. }) if state.namespaces().next().is_some() => {
@@ -60,7 +60,7 @@ impl Granted {
 }
 
 /// What a rule gives to who has proven these fields; `None`: it does not choose him. An error says why it gives nothing although it does.
-pub(crate) fn grant(
+pub fn grant(
     rule: &BindingRule,
     fields: &Value,
     state: &State,
@@ -104,7 +104,7 @@ pub(crate) fn grant(
 }
 
 /// The variables in a bind name: `${value.service}`.
-pub(crate) fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
+pub fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
     let mut found = Vec::new();
     let mut rest = name;
     while let Some((_, after)) = rest.split_once("${") {
@@ -116,7 +116,7 @@ pub(crate) fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
 }
 
 /// A bind name with the fields in it.
-pub(crate) fn interpolated(name: &str, fields: &Value) -> Result<String, String> {
+pub fn interpolated(name: &str, fields: &Value) -> Result<String, String> {
     let (mut done, mut rest) = (String::new(), name);
     while let Some((before, after)) = rest.split_once("${") {
         let (variable, after) = after.split_once('}').ok_or("a variable begins with ${ and does not end")?;

@@ -1,6 +1,6 @@
 //! Auth methods of type `jwt`: their settings, which are Consul's, and the validation of a token's claims.
 
-pub(crate) mod key_cache;
+pub mod key_cache;
 mod mappings;
 pub mod parsing;
 mod settings;
@@ -8,15 +8,29 @@ mod settings;
 use std::time::Duration;
 
 use carrack_authority::time::Timestamp;
-use carrack_base::jwt::{
-    algorithm::Algorithm,
-    token::{SignedToken, UnverifiedToken, VerifiedClaims, VerifiedPayload},
+use carrack_base::{
+    json_fields::FieldError,
+    jwt::{
+        algorithm::Algorithm,
+        token::{SignedToken, UnverifiedToken, VerifiedClaims, VerifiedPayload},
+    },
 };
 use serde_json::Value;
 
-use self::mappings::ClaimMappings;
+use self::key_cache::{PlatformKeys, VerifyError};
+
 pub(crate) use self::settings::static_keys;
-use self::key_cache::KeyEndpoint;
+use self::{key_cache::KeyEndpoint, mappings::ClaimMappings};
+
+/// The `Config` of a `jwt` auth method is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConfigError {
+    #[error(transparent)]
+    Field(#[from] FieldError),
+    /// The prefix is Consul's.
+    #[error("Invalid Auth Method: {0}")]
+    Invalid(String),
+}
 
 /// The source of a method's public keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +42,7 @@ pub(crate) enum KeySource {
 
 /// The settings of a method.
 #[derive(Clone, Debug)]
-pub(crate) struct JwtMethod {
+pub struct JwtMethod {
     pub(crate) keys: KeySource,
     algorithms: Vec<Algorithm>,
     issuer: Option<String>,
@@ -41,17 +55,35 @@ pub(crate) struct JwtMethod {
 
 impl JwtMethod {
     /// The variables that selectors and bind names can use.
-    pub(crate) fn variables(&self) -> Vec<String> {
+    pub fn variables(&self) -> Vec<String> {
         self.mappings.variables()
     }
 
+    /// Verifies a token, and returns the fields that binding rules see. `now` is called after any key fetch.
+    pub async fn verify(
+        &self,
+        token: &UnverifiedToken<'_>,
+        cache: &PlatformKeys,
+        now: impl FnOnce() -> Timestamp,
+    ) -> Result<Value, VerifyError> {
+        let token = self.check_header(token).map_err(VerifyError::Refused)?;
+        let verified = cache.verify(&self.keys, &token).await?;
+        self.check_claims(&verified.payload, verified.discovered_issuer.as_deref(), now()).map_err(VerifyError::Refused)
+    }
+
+    /// Returns a warning if `JWTValidationPubKeys` contains unusable keys.
+    pub fn static_key_warning(&self) -> Option<String> {
+        let KeySource::Static(texts) = &self.keys else { return None };
+        Some(format!("JWTValidationPubKeys: {}", static_keys(texts).ok()?.warning()?))
+    }
+
     /// Checks the header. This comes first, so that an unacceptable token never causes a key fetch.
-    pub(crate) fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
+    fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
         token.check(&self.algorithms).map_err(|error| error.to_string())
     }
 
     /// Validates the claims and returns the mapped fields. An error never contains a claim value other than a time.
-    pub(crate) fn check_claims(
+    fn check_claims(
         &self,
         payload: &VerifiedPayload<'_>,
         discovered_issuer: Option<&str>,
@@ -70,7 +102,7 @@ impl JwtMethod {
     }
 
     /// As in Consul, only a discovery method without `BoundAudiences` skips the audience check.
-    fn accepts_any_audience(&self) -> bool {
+    pub fn accepts_any_audience(&self) -> bool {
         self.audiences.is_empty() && matches!(self.keys, KeySource::Remote(KeyEndpoint::Discovery(_)))
     }
 

@@ -8,8 +8,7 @@ use std::{
 use carrack_authority::{State, WatchKey, id::Revision, levels::SELECTOR_ESCAPES, login::AuthMethod};
 use serde_json::Value;
 
-use carrack_base::expression::BadExpression;
-use carrack_base::expression::Expression;
+use carrack_base::expression::{BadExpression, Expression};
 
 /// How many replaced or deleted selectors the cache may hold beyond the number of stored ones.
 const UNUSED_MAX: usize = 64;
@@ -20,7 +19,7 @@ type Compiled = Result<Arc<Expression>, BadExpression>;
 
 /// Compiled selectors by their text. The state bounds how many there are.
 #[derive(Default)]
-pub(crate) struct SelectorCache(Mutex<Entries>);
+pub struct SelectorCache(Mutex<Entries>);
 
 #[derive(Default)]
 struct Entries {
@@ -31,7 +30,7 @@ struct Entries {
 
 impl SelectorCache {
     /// Whether a stored selector matches a login's fields. An empty selector matches every login.
-    pub(crate) fn matches(&self, selector: &str, fields: &Value, state: &State) -> Result<bool, BadExpression> {
+    pub fn matches(&self, selector: &str, fields: &Value, state: &State) -> Result<bool, BadExpression> {
         Ok(selector.is_empty() || self.get(selector, state)?.holds(fields))
     }
 
@@ -52,7 +51,7 @@ impl SelectorCache {
     }
 
     /// Names each selector that feature level 2 may have stored and read differently, and each that cannot be parsed.
-    pub(crate) fn problems(&self, state: &State) -> Vec<String> {
+    pub fn problems(&self, state: &State) -> Vec<String> {
         let upgraded_at = state.modified(&WatchKey::FeatureLevel(SELECTOR_ESCAPES));
         let may_be_old = |written_at: Revision| !state.supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
         let mut problems = stored(state).filter_map(|stored| match self.get(stored.text, state) {

@@ -17,11 +17,11 @@ use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
 use super::{token_request, tokens};
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
-use crate::http::request::dns_rebinding::is_loopback;
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, dns_rebinding::is_loopback, uuids::random_uuid},
+};
 use carrack_base::json_fields::Fields;
-use crate::http::request::uuids::random_uuid;
 
 /// `PUT /v1/acl/bootstrap`
 pub(crate) async fn bootstrap(call: Call) -> Result<Response, HttpError> {

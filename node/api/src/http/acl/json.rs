@@ -5,7 +5,10 @@ use std::sync::{Arc, LazyLock};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     State,
-    acl::{AccessorId, NodeIdentity, Policy, PolicyId, RoleId, ServiceIdentity, Token, namespace::split},
+    acl::{
+        AccessorId, NodeIdentity, Policy, PolicyId, RoleId, ServiceIdentity, Token, namespace::split,
+        policy::GLOBAL_MANAGEMENT,
+    },
     id::Revision,
     spiffe::{DEFAULT_NAMESPACE, Name},
     time::Timestamp,
@@ -15,8 +18,6 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// The name of the policy that allows everything.
-pub(crate) const GLOBAL_MANAGEMENT: &str = "global-management";
 /// What that policy says, in rules that grant the same.
 const GLOBAL_MANAGEMENT_RULES: &str = "\
 acl = \"write\"

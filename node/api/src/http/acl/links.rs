@@ -5,6 +5,7 @@ use carrack_authority::{
     acl::{
         NodeIdentity, Policy, PolicyId, Role, RoleId, ServiceIdentity,
         namespace::{join, split},
+        policy::GLOBAL_MANAGEMENT,
     },
     redacted::Given,
     spiffe::Name,
@@ -12,11 +13,12 @@ use carrack_authority::{
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::json::{GLOBAL_MANAGEMENT, global_management, is_there};
-use crate::http::error::HttpError;
-use crate::http::request::authorization::service;
+use super::json::{global_management, is_there};
+use crate::http::{
+    error::HttpError,
+    request::{authorization::service, parameters::parse_uuid},
+};
 use carrack_base::json_fields::Fields;
-use crate::http::request::parameters::parse_uuid;
 
 /// The templates whose policies are those of an identity.
 const SERVICE_TEMPLATE: &str = "builtin/service";

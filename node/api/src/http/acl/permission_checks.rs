@@ -6,10 +6,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::links::namespace;
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
-use carrack_base::json_fields::Fields;
-use carrack_base::json_fields::json;
+use crate::http::{error::HttpError, request::context::Call};
+use carrack_base::json_fields::{Fields, json};
 
 /// The most questions of one request: Consul's.
 const QUESTIONS_MAX: usize = 64;

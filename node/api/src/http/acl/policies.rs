@@ -20,14 +20,16 @@ use super::{
     links,
     links::{check_policy_name, names, policy_named},
 };
-use crate::http::error::HttpError;
-use crate::http::request::authorization::Need;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+    },
+};
 use carrack_base::json_fields::Fields;
-use crate::http::request::parameters::parse_uuid;
-use crate::http::request::uuids::not_uuid;
-use crate::http::request::uuids::random_uuid;
 
 /// `GET /v1/acl/policies`
 pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {

@@ -22,15 +22,17 @@ use super::{
     links::{Identities, Link, check_role_name, identities, links, policies, role_named},
     policies::check_name,
 };
-use crate::http::error::HttpError;
-use crate::http::request::authorization::Need;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+        write_authorization::parse_namespace,
+    },
+};
 use carrack_base::json_fields::Fields;
-use crate::http::request::parameters::parse_uuid;
-use crate::http::request::uuids::not_uuid;
-use crate::http::request::uuids::random_uuid;
-use crate::http::request::write_authorization::parse_namespace;
 
 /// A role as Consul's JSON has it.
 #[derive(Serialize)]

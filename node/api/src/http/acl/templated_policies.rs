@@ -14,8 +14,7 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::json::PolicyEntry;
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// What stands for the name.

@@ -20,15 +20,17 @@ use super::{
     json::{TokenEntry, is_there},
     token_request::TokenDraft,
 };
-use crate::http::error::HttpError;
-use crate::http::request::authorization::Need;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::Need,
+        context::{Call, View},
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+    },
+    response::Answer,
+};
 use carrack_base::json_fields::Fields;
-use crate::http::request::parameters::parse_uuid;
-use crate::http::request::uuids::not_uuid;
-use crate::http::request::uuids::random_uuid;
-use crate::http::response::Answer;
 
 /// The id is not repeated: people paste secrets where accessor ids belong.
 const NOT_FOUND: &str = "no token has this accessor ID";

@@ -19,8 +19,7 @@ use carrack_daemon::leader::compromise::leading_away;
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// What was done.

@@ -10,10 +10,13 @@ use carrack_authority::{
 use carrack_base::log;
 use serde::Serialize;
 
-use crate::http::error::HttpError;
-use crate::http::request::authorization;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization,
+        context::{Call, View},
+    },
+};
 use carrack_base::json_fields::Fields;
 
 /// How often a change is decided anew because somebody else was faster.

@@ -15,13 +15,15 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::http::embedded_agent::of_issue;
-use crate::http::error::HttpError;
-use crate::http::intention::authorize::CAUGHT_UP_WITHIN;
-use crate::http::request::authorization::service;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
-use crate::http::request::context::of_read;
+use crate::http::{
+    embedded_agent::of_issue,
+    error::HttpError,
+    intention::authorize::CAUGHT_UP_WITHIN,
+    request::{
+        authorization::service,
+        context::{Call, View, of_read},
+    },
+};
 use carrack_base::json_fields::Fields;
 
 /// Where OpenID's clients look first.

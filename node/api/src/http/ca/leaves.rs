@@ -13,9 +13,10 @@ use serde::Serialize;
 use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use crate::http::error::HttpError;
-use crate::http::request::authorization::service;
-use crate::http::request::context::Call;
+use crate::http::{
+    error::HttpError,
+    request::{authorization::service, context::Call},
+};
 use carrack_base::json_fields::Fields;
 
 /// The most leaves of one answer: about 400 KiB.

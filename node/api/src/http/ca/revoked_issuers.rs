@@ -10,8 +10,7 @@ use carrack_authority::{
 use carrack_base::log;
 use serde::Serialize;
 
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 #[derive(Debug, Serialize)]

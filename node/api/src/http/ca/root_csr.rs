@@ -22,9 +22,10 @@ use super::{
     configuration::{Chosen, check_supplied_root, read_settings},
     rotation::{FLAG, active, is_bridged, is_requested, signs_bridge},
 };
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::context::{Call, View},
+};
 use carrack_base::json_fields::Fields;
 
 /// The place of a key that no provider outside has.

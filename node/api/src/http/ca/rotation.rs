@@ -23,10 +23,11 @@ use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 
 use super::revoked_issuers::key_id;
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{
+    error::HttpError,
+    request::{context::Call, parameters::Parameters},
+};
 use carrack_base::json_fields::Fields;
-use crate::http::request::parameters::Parameters;
 
 /// Says that the next root may be without a bridge.
 pub(crate) const FLAG: &str = "ForceWithoutCrossSigning (`--without-cross-signing`)";

@@ -12,9 +12,7 @@ use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest,
 use serde::Serialize;
 
 use super::roots::bundle_pem;
-use crate::http::embedded_agent::of_issue;
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{embedded_agent::of_issue, error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// PEM needs four characters for three bytes, and some for lines and labels.

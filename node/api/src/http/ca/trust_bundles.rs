@@ -16,9 +16,10 @@ use carrack_integrations::auth::endpoint::check_bundle_url;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::context::{Call, View},
+};
 use carrack_base::json_fields::Fields;
 
 /// Where other trust domains ask for it.

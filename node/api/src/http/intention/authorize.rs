@@ -18,12 +18,14 @@ use carrack_base::jwt::document;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::http::ca::leaves::serial;
-use crate::http::error::HttpError;
-use crate::http::request::authorization::Need;
-use crate::http::request::authorization::service;
-use crate::http::request::context::Call;
-use crate::http::request::context::of_read;
+use crate::http::{
+    ca::leaves::serial,
+    error::HttpError,
+    request::{
+        authorization::{Need, service},
+        context::{Call, of_read},
+    },
+};
 use carrack_base::json_fields::Fields;
 
 /// What is asked.

@@ -14,11 +14,11 @@ use super::{
     json::SERVICE_INTENTIONS,
     weakly_typed::{FREE, fitted},
 };
-use crate::http::error::HttpError;
-use carrack_base::json_fields::Fields;
-use carrack_base::json_fields::json;
-use crate::http::request::parameters::parse_uuid;
-use crate::http::request::uuids::not_uuid;
+use crate::http::{
+    error::HttpError,
+    request::{parameters::parse_uuid, uuids::not_uuid},
+};
+use carrack_base::json_fields::{Fields, json};
 
 /// The longest name of a field or kind that an error repeats.
 const REPEATED_CHARACTERS_MAX: usize = 64;

@@ -6,17 +6,15 @@ use axum::response::Response;
 use carrack_authority::spiffe::Name;
 use carrack_base::log;
 
-use super::super::error::HttpError;
-use super::super::operator::agents::agent_token;
-use super::super::request::context::Call;
+use super::{
+    super::{error::HttpError, operator::agents::agent_token, request::context::Call},
+    Shown,
+    dry_run::tried,
+    method_of, named_method,
+    verifier::{Platform, Proof},
+};
 use carrack_base::json_fields::Fields;
-use super::Shown;
 use carrack_integrations::auth::binding_rules::Granted;
-use super::dry_run::tried;
-use super::method_of;
-use super::named_method;
-use super::verifier::Platform;
-use super::verifier::Proof;
 
 /// How long the agent has to join.
 const JOINED_WITHIN: Duration = Duration::from_secs(600);

@@ -19,17 +19,13 @@ use carrack_integrations::auth::kubernetes::KUBERNETES;
 use serde::Serialize;
 use serde_json::Value;
 
-use carrack_integrations::auth::jwt;
-use carrack_integrations::auth::jwt::JwtMethod;
-use super::kubernetes;
-use super::kubernetes::SettingsDraft;
-use super::quoted;
-use super::unix::UNIX;
-use super::verifier::Platform;
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use super::{kubernetes, kubernetes::SettingsDraft, quoted, unix::UNIX, verifier::Platform};
+use crate::http::{
+    error::HttpError,
+    request::context::{Call, View},
+};
 use carrack_base::json_fields::Fields;
+use carrack_integrations::auth::jwt::JwtMethod;
 
 /// The type whose tokens are verified by public keys.
 const JWT: &str = "jwt";

@@ -15,13 +15,15 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{quoted, unix, unix::UNIX, verifier::Platform};
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::{Call, View},
+        parameters::parse_uuid,
+        uuids::{not_uuid, random_uuid},
+    },
+};
 use carrack_base::json_fields::Fields;
-use crate::http::request::parameters::parse_uuid;
-use crate::http::request::uuids::not_uuid;
-use crate::http::request::uuids::random_uuid;
 
 /// The names of what a rule can bind to.
 const KINDS: [(&str, BindKind); 4] =

@@ -9,17 +9,16 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-use super::super::error::HttpError;
-use super::super::request::context::Call;
-use super::super::request::context::View;
+use super::{
+    super::{
+        error::HttpError,
+        request::context::{Call, View},
+    },
+    Shown, method_of, named_method,
+    verifier::{Platform, Proof},
+};
 use carrack_base::json_fields::Fields;
-use super::Shown;
-use carrack_integrations::auth::binding_rules::Granted;
-use carrack_integrations::auth::binding_rules::grant;
-use super::method_of;
-use super::named_method;
-use super::verifier::Platform;
-use super::verifier::Proof;
+use carrack_integrations::auth::binding_rules::{Granted, grant};
 
 /// The list whose elements are attributes of one name.
 const LIST: &str = "list.";

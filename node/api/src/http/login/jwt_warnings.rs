@@ -4,16 +4,11 @@ use carrack_authority::{State, login::AuthMethod};
 
 use super::verifier::Platform;
 use carrack_integrations::auth::jwt::JwtMethod;
-use carrack_integrations::auth::jwt::KeySource;
-use carrack_integrations::auth::jwt::static_keys;
 
 /// The warning in the response to writing a method. It is `None` for other types of method.
 pub(crate) fn on_write(method: &AuthMethod) -> Option<String> {
     let settings = settings_of(method)?;
-    match &settings.keys {
-        KeySource::Static(texts) => Some(format!("JWTValidationPubKeys: {}", static_keys(texts).ok()?.warning()?)),
-        KeySource::Remote(_) => any_audience(method, &settings),
-    }
+    settings.static_key_warning().or_else(|| any_audience(method, &settings))
 }
 
 /// One `status` problem for each method that accepts tokens for any audience.

@@ -22,9 +22,10 @@ use carrack_integrations::auth::{
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::super::error::HttpError;
-use super::super::request::context::Call;
-use super::super::request::context::View;
+use super::super::{
+    error::HttpError,
+    request::context::{Call, View},
+};
 use carrack_base::json_fields::Fields;
 
 /// What stands for the reviewer's token where it may not be read: as Consul has it for the secrets of tokens.

@@ -6,16 +6,17 @@ use carrack_authority::{State, redacted::Given};
 use serde::Serialize;
 use serde_json::{Map, json};
 
-use super::super::acl::json::NewSecret;
-use super::super::acl::json::granted_names;
-use super::super::error::HttpError;
-use super::super::request::context::Call;
+use super::{
+    super::{
+        acl::json::{NewSecret, granted_names},
+        error::HttpError,
+        request::context::Call,
+        vault,
+    },
+    LoggedIn, Shown, log_in,
+};
 use carrack_base::json_fields::Fields;
-use super::super::vault;
-use super::LoggedIn;
-use super::Shown;
 use carrack_integrations::auth::binding_rules::Granted;
-use super::log_in;
 
 /// What the logins of other auth methods of Vault's consist of, and their names.
 const NOT_HERE: [(&str, &str); 5] = [

@@ -7,17 +7,20 @@ use carrack_integrations::auth::kubernetes::{
 };
 use serde_json::{Value, json};
 
-use super::super::error::HttpError;
-use super::super::error::RETRY_AFTER;
-use super::super::request::context::Call;
-use super::auth_methods::read_config;
-use carrack_integrations::auth::binding_rules::interpolated;
-use carrack_integrations::auth::jwt::JwtMethod;
-use carrack_integrations::auth::jwt::key_cache::VerifyError;
-use super::kubernetes;
-use carrack_integrations::auth::selector_cache::SelectorCache;
-use super::unix::CALLER;
-use super::unix::UNIX;
+use super::{
+    super::{
+        error::{HttpError, RETRY_AFTER},
+        request::context::Call,
+    },
+    auth_methods::read_config,
+    kubernetes,
+    unix::{CALLER, UNIX},
+};
+use carrack_integrations::auth::{
+    binding_rules::interpolated,
+    jwt::{JwtMethod, key_cache::VerifyError},
+    selector_cache::SelectorCache,
+};
 
 /// What selectors and bind names can ask of a service account, and of the pod that shows its token.
 const ACCOUNT: [&str; 6] =
@@ -104,18 +107,11 @@ impl Platform {
         let token = UnverifiedToken::parse(shown)
             .map_err(|error| HttpError::BadRequest(format!("the BearerToken is no JWT: {error}")))?;
         match self {
-            Self::Jwt(settings) => {
-                let refuse = |reason: String| refused(&method.name, &reason);
-                let token = settings.check_header(&token).map_err(refuse)?;
-                let verified = match call.edge.platform_keys.verify(&settings.keys, &token).await {
-                    Ok(verified) => verified,
-                    Err(VerifyError::Refused(reason)) => return Err(refuse(reason)),
-                    Err(VerifyError::Unavailable(reason)) => return Err(HttpError::PlatformUnavailable(reason)),
-                };
-                let issuer = verified.discovered_issuer.as_deref();
-                let fields = settings.check_claims(&verified.payload, issuer, call.now()).map_err(refuse)?;
-                Ok(Proof { fields, account: None, note: None })
-            }
+            Self::Jwt(settings) => match settings.verify(&token, &call.edge.platform_keys, || call.now()).await {
+                Ok(fields) => Ok(Proof { fields, account: None, note: None }),
+                Err(VerifyError::Refused(reason)) => Err(refused(&method.name, &reason)),
+                Err(VerifyError::Unavailable(reason)) => Err(HttpError::PlatformUnavailable(reason)),
+            },
             Self::Kubernetes(settings) => {
                 let proven = call.edge.context.kubernetes.prove(&method.name, settings, shown).await;
                 Ok(Proof::of(proven.map_err(|trouble| of_trouble(&method.name, &trouble))?, settings))

@@ -11,8 +11,7 @@ use carrack_daemon::server::{
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// The most agents in one answer: the bound of its bytes.

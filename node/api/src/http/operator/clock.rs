@@ -15,8 +15,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::raft;
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// A leader has compared the clocks within this.

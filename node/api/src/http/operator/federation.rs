@@ -28,8 +28,7 @@ use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::raft;
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// The most hidden tokens that are shown: a person looks at a few, and mends their cause.

@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::{raft, replica_status::Standing};
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
-use crate::http::request::context::View;
+use crate::http::{
+    error::HttpError,
+    request::context::{Call, View},
+};
 use carrack_base::json_fields::Fields;
 
 /// How long the answer waits for a removal, which the leader carries out step by step.

@@ -31,11 +31,9 @@ use super::{
     federation, federation::SecondaryEntry, health, integration_problems, members, members::MemberEntry, raft,
     replica_status::Standing, snapshot_transfers, snapshot_transfers::TransferEntry, upgrade, upgrade::UpgradeEntry,
 };
-use crate::http::ca::revoked_issuers::revoked_issuer_advice;
-use crate::http::error::HttpError;
-use carrack_integrations::auth::jwt;
-use crate::http::login::namespace_references;
-use crate::http::request::context::Call;
+use crate::http::{
+    ca::revoked_issuers::revoked_issuer_advice, error::HttpError, login::namespace_references, request::context::Call,
+};
 
 /// With more of them the cause is one: the network, or the servers.
 const OVERDUE_AGENTS_SHOWN: usize = 5;

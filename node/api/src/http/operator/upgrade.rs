@@ -7,8 +7,7 @@ use carrack_authority::{
 };
 use serde::Serialize;
 
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// How far an upgrade is.

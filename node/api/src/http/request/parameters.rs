@@ -13,8 +13,8 @@ use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use carrack_base::expression::Expression;
 use crate::http::error::HttpError;
+use carrack_base::expression::Expression;
 
 /// How long a blocking query waits if it does not say.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);

@@ -18,12 +18,13 @@ use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest,
 use serde::Serialize;
 use serde_json::Value;
 
-use super::super::error::HttpError;
-use super::super::request::context::Call;
+use super::{
+    super::{error::HttpError, request::context::Call},
+    advice::refused,
+    chain::up_to_root,
+    data,
+};
 use carrack_base::json_fields::Fields;
-use super::advice::refused;
-use super::chain::up_to_root;
-use super::data;
 
 /// PEM needs four characters for three bytes, and some for lines and labels.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;

@@ -18,8 +18,7 @@ use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::fetch::KeyEndpoint;
 use self::fetch::ProviderKeys;
-use super::KeySource;
-use super::static_keys;
+use super::{KeySource, static_keys};
 
 /// A login refreshes older keys in the background, so that a key that the provider has withdrawn stops working.
 const REFRESH_AFTER: Duration = Duration::from_secs(300);
@@ -34,7 +33,7 @@ const ENDPOINTS_MAX: usize = METHODS_MAX;
 
 /// The reason why a token's signature was not verified.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum VerifyError {
+pub enum VerifyError {
     /// The available keys do not verify the token.
     Refused(String),
     /// No keys are available. The login may succeed later.
@@ -91,7 +90,7 @@ struct CacheEntry {
 
 /// The key sets of all auth methods with `JWKSURL` or `OIDCDiscoveryURL`.
 #[derive(Default)]
-pub(crate) struct PlatformKeys {
+pub struct PlatformKeys {
     entries: Mutex<BTreeMap<KeyEndpoint, CacheEntry>>,
 }
 

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::settings::{LIST_MAX, invalid};
-use carrack_api::http::error::HttpError;
+use super::{
+    ConfigError,
+    settings::{LIST_MAX, invalid},
+};
 use carrack_base::json_fields::Fields;
 
 /// 2^53. From this magnitude on, different integers parse to the same `f64`.
@@ -19,7 +21,7 @@ pub(crate) struct ClaimMappings {
 }
 
 impl ClaimMappings {
-    pub(crate) fn take(fields: &mut Fields) -> Result<Self, HttpError> {
+    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
         Ok(Self { values: take_map(fields, "ClaimMappings")?, lists: take_map(fields, "ListClaimMappings")? })
     }
 
@@ -78,7 +80,7 @@ fn scalar_text(value: &Value) -> Result<String, &'static str> {
     }
 }
 
-fn take_map(fields: &mut Fields, setting: &'static str) -> Result<BTreeMap<String, String>, HttpError> {
+fn take_map(fields: &mut Fields, setting: &'static str) -> Result<BTreeMap<String, String>, ConfigError> {
     let is_name = |name: &String| !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
     let map = serde_json::from_value::<Option<BTreeMap<String, String>>>(fields.value(setting));
     let map = map.ok().map(Option::unwrap_or_default).filter(|map| map.values().all(is_name)).ok_or_else(|| {

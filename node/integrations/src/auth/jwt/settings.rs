@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
+use crate::auth::endpoint::Remote;
 use carrack_authority::redacted::Given;
 use carrack_base::{
     config::duration,
     jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
     keys::public::{blocks, expect_public},
 };
-use crate::auth::endpoint::Remote;
 use serde_json::Value;
 
-use super::{JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
-use carrack_api::http::error::HttpError;
-use carrack_base::json_fields::Fields;
+use super::{ConfigError, JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
+use carrack_base::json_fields::{FieldError, Fields};
 
 /// Consul's default for `ExpirationLeeway` and `NotBeforeLeeway`.
 const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);
@@ -22,13 +21,13 @@ const DEFAULT_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// The maximum number of audiences, and of claim mappings of each kind.
 pub(crate) const LIST_MAX: usize = 64;
 
-pub(crate) fn invalid(reason: impl std::fmt::Display) -> HttpError {
-    HttpError::BadRequest(format!("Invalid Auth Method: {reason}"))
+pub(crate) fn invalid(reason: impl std::fmt::Display) -> ConfigError {
+    ConfigError::Invalid(reason.to_string())
 }
 
 impl JwtMethod {
     /// Validates settings that a client is writing.
-    pub(crate) fn check(config: Value) -> Result<(), HttpError> {
+    pub fn check(config: Value) -> Result<(), ConfigError> {
         match Self::read(config)?.keys {
             KeySource::Static(texts) => check_static_keys(&texts).map(drop).map_err(invalid),
             KeySource::Remote(_) => Ok(()),
@@ -36,7 +35,7 @@ impl JwtMethod {
     }
 
     /// Parses new or stored settings.
-    pub(crate) fn read(config: Value) -> Result<Self, HttpError> {
+    pub fn read(config: Value) -> Result<Self, ConfigError> {
         let mut fields = Fields::of_value("Config", config)?;
         let keys = key_source(&mut fields)?;
         let names = strings(&mut fields, "JWTSupportedAlgs")?;
@@ -63,7 +62,7 @@ impl JwtMethod {
     }
 }
 
-fn key_source(fields: &mut Fields) -> Result<KeySource, HttpError> {
+fn key_source(fields: &mut Fields) -> Result<KeySource, ConfigError> {
     let texts = strings(fields, "JWTValidationPubKeys")?;
     let remote = |url: Option<String>, ca: Option<String>| url.map(|url| Remote { url, ca });
     let jwks = remote(fields.some_text("JWKSURL")?, fields.some_text("JWKSCACert")?);
@@ -77,7 +76,7 @@ fn key_source(fields: &mut Fields) -> Result<KeySource, HttpError> {
 }
 
 /// As in Consul, a single string is a list with one element. It is not split at commas.
-fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, HttpError> {
+fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, ConfigError> {
     match fields.value(name) {
         Value::Null => Ok(Vec::new()),
         Value::String(text) if text.is_empty() => Ok(Vec::new()),
@@ -87,7 +86,7 @@ fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, HttpE
 }
 
 /// As in Consul, zero selects the default, a negative value disables the leeway, and a number counts nanoseconds.
-fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<Duration, HttpError> {
+fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<Duration, ConfigError> {
     let parsed = match fields.value(name) {
         Value::Null => return Ok(default),
         Value::String(text) if text.is_empty() => return Ok(default),
@@ -109,11 +108,11 @@ fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<
     }
 }
 
-fn wrong_type(name: &str, expected: &str) -> HttpError {
-    HttpError::BadBody(format!("the field `{name}` of Config must be {expected}"))
+fn wrong_type(name: &str, expected: &str) -> ConfigError {
+    FieldError::Malformed(format!("the field `{name}` of Config must be {expected}")).into()
 }
 
-fn algorithm(name: &str) -> Result<Algorithm, HttpError> {
+fn algorithm(name: &str) -> Result<Algorithm, ConfigError> {
     Algorithm::from_name(name).ok_or_else(|| {
         let (name, known) = (Given::new(name), Algorithm::join(&Algorithm::ALL));
         invalid(format!("the algorithm `{name}` in JWTSupportedAlgs is none of {known}"))

@@ -21,8 +21,7 @@ use carrack_raft::error_chain::chain_of;
 use serde_json::{Map, Value, json};
 
 use super::{AWS, HSM, PROVIDERS, VAULT};
-use crate::http::error::HttpError;
-use crate::http::request::context::Call;
+use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
 /// What the provider that is asked for means for the root.

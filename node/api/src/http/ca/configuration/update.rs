@@ -13,8 +13,7 @@ use super::{
     external_provider::{read_settings, without_secrets},
 };
 use crate::http::error::HttpError;
-use carrack_base::json_fields::Fields;
-use carrack_base::json_fields::json;
+use carrack_base::json_fields::{Fields, json};
 
 /// What is asked for.
 pub(super) struct Wanted {

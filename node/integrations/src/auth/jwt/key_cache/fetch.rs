@@ -2,13 +2,11 @@
 
 use std::{fmt, time::Duration};
 
+use crate::auth::endpoint::{Remote, body_of, failed};
 use carrack_base::{
     jwt::{key_set::KeySet, printable},
     log,
 };
-use crate::auth::endpoint::Remote;
-use crate::auth::endpoint::body_of;
-use crate::auth::endpoint::failed;
 use reqwest::Url;
 use serde_json::Value;
 

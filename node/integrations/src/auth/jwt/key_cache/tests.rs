@@ -2,15 +2,14 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::auth::endpoint::Remote;
 use axum::{Json, Router, http::StatusCode, response::Redirect, routing::get};
 use carrack_base::jwt::{algorithm::Algorithm, token::UnverifiedToken};
-use crate::auth::endpoint::Remote;
 use futures::{FutureExt, future::join_all};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::super::tests::Issuer;
-use super::*;
+use super::{super::tests::Issuer, *};
 
 #[derive(Clone)]
 enum Reply {
