@@ -9,10 +9,9 @@ use std::{
 };
 
 use serde::{Deserialize, Deserializer, Serialize, de};
+pub use uri::SpiffeUri;
 
 use crate::redacted::Given;
-
-pub use uri::SpiffeUri;
 
 /// The longest trust domain (SPIFFE-ID section 2.1).
 pub const TRUST_DOMAIN_BYTES_MAX: usize = 255;

@@ -36,12 +36,11 @@ use std::{
     sync::LazyLock,
 };
 
+#[cfg(test)]
+pub(crate) use ca::config::is_key_of_configuration;
 use carrack_authority::id::FeatureLevel;
 use carrack_base::terminal_text::{multi_line, with_continuation_marks};
 use clap::{Parser, Subcommand};
-
-#[cfg(test)]
-pub(crate) use ca::config::is_key_of_configuration;
 use client::{Client, connection::ConnectionArgs};
 use error::{CliError, redaction::without_secrets};
 use namespace::class::NamespaceClass;

@@ -1,5 +1,7 @@
 //! `carrack status` and the commands that act on every datacenter report what is really in effect.
 
+use std::time::Duration;
+
 use carrack_tests::{
     cluster::Cluster,
     ports::free_address,
@@ -8,7 +10,6 @@ use carrack_tests::{
     wan::Wan,
 };
 use serde_json::json;
-use std::time::Duration;
 
 fn two_datacenters(primary_size: usize, secondary_size: usize) -> (Wan, Cluster, Cluster) {
     let wan = Wan::new(Duration::from_millis(5));

@@ -2,9 +2,9 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-use crate::redacted::Given;
-
 use serde::{Deserialize, Deserializer, Serialize, de};
+
+use crate::redacted::Given;
 
 /// The longest DNS name (RFC 1035 section 2.3.4, without the final dot).
 pub const DNS_NAME_BYTES_MAX: usize = 253;

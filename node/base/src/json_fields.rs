@@ -3,12 +3,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use carrack_authority::redacted::Given;
+use serde_json::{Map, Value};
+
 use crate::{
     config::{duration, rate},
     input_file,
 };
-use carrack_authority::redacted::Given;
-use serde_json::{Map, Value};
 
 /// A JSON object does not have the expected fields.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,6 +14,7 @@ pub(crate) mod rotation_watch;
 
 use std::path::PathBuf;
 
+use carrack_api::http::bodies::ca::Roots;
 use carrack_authority::x509::pem::CERTIFICATE;
 use clap::{ArgGroup, Subcommand};
 use serde::Deserialize;
@@ -27,7 +28,6 @@ use self::{
     rotation_watch::ProbeArguments,
 };
 use super::{
-    api::Roots,
     client::Client,
     error::CliError,
     files,

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use carrack_api::http::bodies::federation::{DatacenterEntry, Federation, HiddenTokenEntry, SecondaryEntry};
 use carrack_authority::time::readable;
 use clap::Subcommand;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    api::{Federation, FederationDatacenter, FederationToken, HiddenToken, Secondary, segment},
+    api::{FederationToken, segment},
     client::Client,
     error::CliError,
     output::{Format, Output, or_dash, visible, yes_or_no},
@@ -17,18 +17,6 @@ use super::{
 
 const ROUTE: &str = "/v1/carrack/federation";
 const TOKEN_ROUTE: &str = "/v1/carrack/federation/token";
-
-/// What a datacenter is not sent, because it would misread it.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Withheld {
-    /// Policies.
-    pub policies: usize,
-    /// Tokens.
-    pub tokens: usize,
-    /// Intentions.
-    pub intentions: usize,
-}
 
 /// Connects datacenters into one trust domain.
 #[derive(Clone, Debug, Subcommand)]
@@ -110,7 +98,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
         return output.json(&answer["Datacenters"]);
     }
     let federation: Federation = client.typed(ROUTE, &answer)?;
-    let own = FederationDatacenter {
+    let own = DatacenterEntry {
         name: federation.datacenter.clone(),
         cluster_id: federation.cluster_id.clone(),
         primary: federation.primary == federation.datacenter,
@@ -128,7 +116,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 
 fn print_datacenters<'a>(
     own: &str,
-    datacenters: impl Iterator<Item = &'a FederationDatacenter>,
+    datacenters: impl Iterator<Item = &'a DatacenterEntry>,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let rows = datacenters.map(|datacenter| {
@@ -164,7 +152,7 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let rows: Vec<&FederationDatacenter> =
+    let rows: Vec<&DatacenterEntry> =
         federation.datacenters.iter().filter(|other| found.is_none_or(|found| found.name == other.name)).collect();
     output.facts([
         ("Datacenter", Some(federation.datacenter.clone())),
@@ -190,7 +178,7 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
 }
 
 /// Prints how a secondary stands with the primary.
-pub fn print_secondary(secondary: &Secondary, output: &mut Output<'_>) -> Result<(), CliError> {
+pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line(&format!("\n{}", independence(secondary)))?;
     output.line(&honours(secondary))?;
     if !secondary.halt_staleness_max.is_empty() {
@@ -215,7 +203,7 @@ pub fn print_secondary(secondary: &Secondary, output: &mut Output<'_>) -> Result
                     })
                     .or_else(|| stream.heard_at.clone()),
             ),
-            or_dash(stream.trouble.clone()),
+            or_dash(stream.trouble.as_ref().map(ToString::to_string)),
         ]
     });
     let headings = ["Table of the primary", "Open", "Revision", "Lag", "Heard", "Trouble"];
@@ -238,7 +226,7 @@ pub fn print_secondary(secondary: &Secondary, output: &mut Output<'_>) -> Result
         let reason = visible(reason);
         output.line(&format!("\nthe primary does not know where this datacenter is with the roots: {reason}"))?;
     }
-    for HiddenToken { accessor, local } in &secondary.hidden_tokens {
+    for HiddenTokenEntry { accessor, local } in &secondary.hidden_tokens {
         let (accessor, local) = (visible(accessor), visible(local));
         output.line(&format!(
             "\ntoken {accessor} of the primary is not honoured here: the local token {local} has its accessor id or its secret"
@@ -248,7 +236,7 @@ pub fn print_secondary(secondary: &Secondary, output: &mut Output<'_>) -> Result
 }
 
 /// For how long a secondary can do without the primary, in one sentence.
-pub fn independence(secondary: &Secondary) -> String {
+pub fn independence(secondary: &SecondaryEntry) -> String {
     if secondary.halt_unknown {
         return format!(
             "issues nothing: no contact with {} for longer than ca.halt_staleness_max ({}), and issuing may be halted there",
@@ -267,12 +255,12 @@ pub fn independence(secondary: &Secondary) -> String {
 }
 
 /// How long tokens that hold in every datacenter are honoured without the primary, in one sentence.
-pub fn honours(secondary: &Secondary) -> String {
+pub fn honours(secondary: &SecondaryEntry) -> String {
     format!("tokens of all datacenters are honoured without it: {}", visible(&secondary.token_staleness_max))
 }
 
 /// How long leaves are issued although the primary, which may have halted that, is not heard, in one sentence.
-pub fn issues(secondary: &Secondary) -> String {
+pub fn issues(secondary: &SecondaryEntry) -> String {
     format!("leaves are issued without hearing whether it has halted them: {}", visible(&secondary.halt_staleness_max))
 }
 
@@ -296,8 +284,8 @@ mod tests {
         independence(&secondary(issues_for_seconds, false))
     }
 
-    fn secondary(issues_for_seconds: u64, halt_unknown: bool) -> Secondary {
-        Secondary {
+    fn secondary(issues_for_seconds: u64, halt_unknown: bool) -> SecondaryEntry {
+        SecondaryEntry {
             primary: "dc1".into(),
             issues_until: None,
             issues_for_seconds,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_api::http::bodies::ca::IssuanceEntry;
 use carrack_authority::{
     acl::AccessorId,
     id::{Digest, NodeId},
@@ -16,7 +17,7 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::{
-    api::{IssuancePage, IssuanceRecord},
+    api::IssuancePage,
     client::Client,
     error::CliError,
     namespace::scope::is_identity_listed,
@@ -67,17 +68,17 @@ impl IssuanceCommand {
 
 /// The records of unexpired leaves that fit, the oldest first, and no more than `most`.
 pub(super) async fn find(
-    fits: impl Fn(&IssuanceRecord) -> bool,
+    fits: impl Fn(&IssuanceEntry) -> bool,
     most: usize,
     client: &Client,
-) -> Result<Vec<IssuanceRecord>, CliError> {
+) -> Result<Vec<IssuanceEntry>, CliError> {
     let (mut found, mut after) = (Vec::new(), 0);
     loop {
         let query = [("after", after.to_string()), ("limit", PAGE_RECORDS.to_string())];
         let page: IssuancePage = client.typed(ROUTE, &client.read(ROUTE, &query).await?)?;
         let last = after;
         for record in &page.records {
-            let record: IssuanceRecord = client.typed(ROUTE, record)?;
+            let record: IssuanceEntry = client.typed(ROUTE, record)?;
             after = after.max(record.sequence);
             let has_ended = timestamp(&record.not_after).is_ok_and(|end| end < MachineClock.now());
             if fits(&record) && !has_ended {
@@ -130,7 +131,7 @@ impl Export<'_> {
     }
 
     fn print(&mut self, answer: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
-        let record: IssuanceRecord = self.client.typed(ROUTE, answer)?;
+        let record: IssuanceEntry = self.client.typed(ROUTE, answer)?;
         let hash = self.check(&record)?;
         self.last = Some((record.sequence, hash));
         // A server that answers the same record for ever must not make this loop for ever.
@@ -148,7 +149,7 @@ impl Export<'_> {
     }
 
     /// The record's hash, computed where the record before it is known; expired records leave gaps.
-    fn check(&self, record: &IssuanceRecord) -> Result<Digest, CliError> {
+    fn check(&self, record: &IssuanceEntry) -> Result<Digest, CliError> {
         let unusable = |why: String| CliError::Certificate { what: format!("record {}", record.sequence), why };
         let shown: Digest = record.hash.parse().map_err(|error| unusable(format!("{error}")))?;
         let before = match self.last {
@@ -170,13 +171,13 @@ impl Export<'_> {
 }
 
 /// The facts that the chain covers, from their printed form.
-fn issuance(record: &IssuanceRecord) -> Result<(Issuance, Timestamp), String> {
+fn issuance(record: &IssuanceEntry) -> Result<(Issuance, Timestamp), String> {
     let bad = |error: &dyn std::fmt::Display| error.to_string();
     let issuance = Issuance {
         serial: record.serial.parse().map_err(|error| bad(&error))?,
         identity: identity(&record.identity)?.into(),
         grant: grant(&record.grant).ok_or_else(|| format!("`{}` is no grant", record.grant))?.into(),
-        public_key: record.spki_digest.parse().map_err(|error| bad(&error))?,
+        public_key: record.public_key_digest.parse().map_err(|error| bad(&error))?,
         certificate: record.certificate_digest.parse().map_err(|error| bad(&error))?,
         not_before: timestamp(&record.not_before)?,
         not_after: timestamp(&record.not_after)?,

@@ -10,6 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use carrack_api::http::bodies::ca::{Roots, SignedCertificate};
 use carrack_authority::{
     issuance::SLOT_BYTES_MAX,
     key::KeyKind,
@@ -35,7 +36,7 @@ use self::{
     renewal::RenewalArgs,
 };
 use super::{
-    api::{About, Roots, Signed},
+    api::About,
     client::Client,
     error::CliError,
     files,
@@ -138,14 +139,14 @@ impl LeafGetArgs {
         &self,
         identity: &SpiffeId,
         client: &Client,
-    ) -> Result<(SecretKey, Signed, String), CliError> {
+    ) -> Result<(SecretKey, SignedCertificate, String), CliError> {
         let key = AwsLcKeyMaker.make(self.key)?;
         let csr = Csr::new(&key, identity)?;
         let slot = self.request.slot.clone().or_else(|| slot_of(&self.out));
         let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
         // The identity is already resolved, and a qualified name may be outside the named namespace.
         let answer = request.sign(&csr.pem, &client.unscoped()).await?;
-        let signed: Signed = client.typed(SIGN, &answer)?;
+        let signed: SignedCertificate = client.typed(SIGN, &answer)?;
         let served = csr.check(&signed, identity)?;
         Ok((key, signed, served))
     }
@@ -166,7 +167,7 @@ impl LeafGetArgs {
 
     /// Writes the roots and the chain first, then the key and the leaf: who reads in between finds the old pair whole or a new key
     /// whose leaf follows at once.
-    fn write(&self, key: &SecretKey, served: &str, signed: &Signed) -> Result<Vec<PathBuf>, CliError> {
+    fn write(&self, key: &SecretKey, served: &str, signed: &SignedCertificate) -> Result<Vec<PathBuf>, CliError> {
         let _held = self.unkept()?;
         let key = key.to_pem();
         let files: [(String, &[u8]); 4] = [
@@ -217,7 +218,7 @@ impl SignArgs {
         let what = || self.csr.display().to_string();
         let csr = request_in(&csr).map_err(|why| CliError::Certificate { what: what(), why: why.into() })?;
         let mut answer = self.request.sign(&csr, client).await?;
-        let signed: Signed = client.typed(SIGN, &answer)?;
+        let signed: SignedCertificate = client.typed(SIGN, &answer)?;
         let left_out = left_out(&csr, &signed.cert_pem);
         if output.format() == Format::Json {
             if !left_out.is_empty() {
@@ -253,7 +254,7 @@ impl Csr {
     }
 
     /// Checks that the answer is for this request's key and identity, and gives leaf and chain as they are served.
-    fn check(&self, signed: &Signed, identity: &SpiffeId) -> Result<String, CliError> {
+    fn check(&self, signed: &SignedCertificate, identity: &SpiffeId) -> Result<String, CliError> {
         let refused = |why: String| CliError::Certificate { what: "the server's answer".into(), why };
         let leaf = CertificateDer::from_pem_slice(signed.cert_pem.as_bytes());
         let leaf = leaf.map_err(|_| refused("it holds no leaf".into()))?;
@@ -269,7 +270,7 @@ impl Csr {
 }
 
 /// The leaf and what stands between it and a root, as a server presents them. Some answers carry the chain behind the leaf already.
-fn served(what: &str, signed: &Signed) -> Result<String, CliError> {
+fn served(what: &str, signed: &SignedCertificate) -> Result<String, CliError> {
     let end = "-----END CERTIFICATE-----";
     let Some(position) = signed.cert_pem.find(end) else {
         return Err(CliError::Certificate { what: what.into(), why: "it holds no leaf".into() });
@@ -277,7 +278,7 @@ fn served(what: &str, signed: &Signed) -> Result<String, CliError> {
     Ok(format!("{}\n{}", &signed.cert_pem[..position + end.len()], signed.chain_pem))
 }
 
-fn print(signed: &Signed, written: &[PathBuf], output: &mut Output<'_>) -> Result<(), CliError> {
+fn print(signed: &SignedCertificate, written: &[PathBuf], output: &mut Output<'_>) -> Result<(), CliError> {
     let shown = |path: &Path| path.display().to_string();
     if output.format() == Format::Json {
         return output.json(&json!({
@@ -317,10 +318,10 @@ mod tests {
         SpiffeId::service("example.org".parse().expect("a trust domain"), name("dc1"), name(service))
     }
 
-    fn signed(pair: &rcgen::KeyPair, identity: &SpiffeId) -> Signed {
+    fn signed(pair: &rcgen::KeyPair, identity: &SpiffeId) -> SignedCertificate {
         let params = rcgen::CertificateParams::default();
         let certificate = params.self_signed(pair).expect("a certificate").pem();
-        Signed {
+        SignedCertificate {
             serial_number: "01".into(),
             cert_pem: certificate.clone(),
             chain_pem: certificate.clone(),

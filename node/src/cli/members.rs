@@ -1,9 +1,10 @@
 //! `carrack members list|remove`: the servers of the datacenter.
 
+use carrack_api::http::bodies::status::MemberEntry;
 use clap::Subcommand;
 
 use super::{
-    api::{Member, segment},
+    api::segment,
     client::Client,
     error::CliError,
     output::{Format, Output, or_dash, yes_or_no},
@@ -38,7 +39,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     let answer = client.read(ROUTE, &[]).await?;
     match output.format() {
         Format::Json => output.json(&answer),
-        Format::Table => print(&client.typed::<Vec<Member>>(ROUTE, &answer)?, output),
+        Format::Table => print(&client.typed::<Vec<MemberEntry>>(ROUTE, &answer)?, output),
     }
 }
 
@@ -55,7 +56,7 @@ async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<
 }
 
 /// Prints servers as a table.
-pub fn print(members: &[Member], output: &mut Output<'_>) -> Result<(), CliError> {
+pub fn print(members: &[MemberEntry], output: &mut Output<'_>) -> Result<(), CliError> {
     let rows = members.iter().map(|member| {
         let role = if member.leaving { format!("{}, leaving", member.role) } else { member.role.clone() };
         [

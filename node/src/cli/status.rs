@@ -1,7 +1,8 @@
 //! `carrack status`: who leads, how far the log is, what the CA has, what is wrong.
 
+use carrack_api::http::bodies::status::{BundleStatus, CaSummary, SnapshotTransfer, Status};
+
 use super::{
-    api::{Bundle, Ca, SnapshotTransfer, Status},
     client::Client,
     error::CliError,
     federation, members,
@@ -113,7 +114,7 @@ fn mebibytes(bytes: u64) -> String {
 }
 
 /// Whether every agent has the newest roots, as far as the servers have said.
-fn bundle(bundle: &Bundle) -> String {
+fn bundle(bundle: &BundleStatus) -> String {
     let waits = bundle.servers.iter().filter(|server| server.acknowledged != Some(bundle.revision));
     let waits: Vec<&str> = waits.map(|server| server.node_name.as_str()).collect();
     match waits.is_empty() {
@@ -122,7 +123,7 @@ fn bundle(bundle: &Bundle) -> String {
     }
 }
 
-fn print_ca(ca: &Ca, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_ca(ca: &CaSummary, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line("")?;
     let roots = ca.roots.iter().map(|root| {
         ["root".into(), root.id.clone(), root.phase.clone(), "-".into(), or_dash(Some(root.not_after.clone()))]

@@ -1,7 +1,7 @@
 //! `carrack upgrade status|finish`: the feature level that the servers of a datacenter share.
 
+use carrack_api::http::bodies::status::UpgradeStatus;
 use clap::Subcommand;
-use serde::Deserialize;
 
 use super::{
     client::Client,
@@ -10,31 +10,6 @@ use super::{
 };
 
 const ROUTE: &str = "/v1/carrack/upgrade";
-
-/// `GET /v1/carrack/upgrade`
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Upgrade {
-    /// The level in use.
-    pub feature_level: u32,
-    /// The highest level that a server supports.
-    pub newest_feature_level: u32,
-    /// Whether the level can be raised now.
-    pub can_finish: bool,
-    /// The servers that support less than that.
-    #[serde(default)]
-    pub older_servers: Vec<OlderServer>,
-}
-
-/// A server in the way of a higher feature level.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct OlderServer {
-    /// The name.
-    pub node_name: String,
-    /// The highest feature level it supports.
-    pub feature_level: u32,
-}
 
 /// Shows and ends an upgrade of the datacenter's servers.
 #[derive(Clone, Debug, Subcommand)]
@@ -59,14 +34,14 @@ impl UpgradeCommand {
         if output.format() == Format::Json {
             return output.json(&answer);
         }
-        let upgrade: Upgrade = client.typed(&route, &answer)?;
+        let upgrade: UpgradeStatus = client.typed(&route, &answer)?;
         output.line(&describe(&upgrade))
     }
 }
 
 /// The upgrade in a sentence, with what to do next.
-pub fn describe(upgrade: &Upgrade) -> String {
-    let Upgrade { feature_level: level, newest_feature_level: newest, .. } = upgrade;
+pub fn describe(upgrade: &UpgradeStatus) -> String {
+    let UpgradeStatus { feature_level: level, newest_feature_level: newest, .. } = upgrade;
     if !upgrade.older_servers.is_empty() {
         let older = upgrade.older_servers.iter();
         let older: Vec<String> =

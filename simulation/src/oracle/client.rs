@@ -5,8 +5,9 @@ mod register;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use super::history::{Action, Answer, Begun, Expected, Moment, Observed, Operation, Outcome, Revision, Value};
 use register::{Known, Register};
+
+use super::history::{Action, Answer, Begun, Expected, Moment, Observed, Operation, Outcome, Revision, Value};
 
 /// What an operation has shown to be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

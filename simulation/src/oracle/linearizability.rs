@@ -7,9 +7,10 @@ mod search;
 
 use std::{fmt, sync::Arc};
 
-use super::history::{History, Moment, Operation, Outcome, Value};
 use model::Problem;
 use search::{Ending, Search};
+
+use super::history::{History, Moment, Operation, Outcome, Value};
 
 /// The most operations between two moments at which nothing is open: a key of the workloads has a fifth of it in a run.
 pub const STRETCH_OPERATIONS_MAX: usize = 10_000;

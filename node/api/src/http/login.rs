@@ -24,9 +24,13 @@ use carrack_authority::{
     redacted::Given,
     spiffe::Name,
 };
-use carrack_integrations::auth::kubernetes::{
-    TOKEN_BYTES_MAX,
-    account::{Account, DESCRIPTION},
+use carrack_base::json_fields::Fields;
+use carrack_integrations::auth::{
+    binding_rules::Granted,
+    kubernetes::{
+        TOKEN_BYTES_MAX,
+        account::{Account, DESCRIPTION},
+    },
 };
 use serde_json::{Map, Value};
 use uuid::Uuid;
@@ -47,8 +51,6 @@ use super::{
         write_authorization::parse_namespace,
     },
 };
-use carrack_base::json_fields::Fields;
-use carrack_integrations::auth::binding_rules::Granted;
 
 /// The longest `Meta` of a login: it is the rest of the description of its token.
 const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - DESCRIPTION.len() - 2;

@@ -13,7 +13,7 @@ use carrack_authority::{
     redacted::Given,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -31,7 +31,6 @@ use super::{
         uuids::random_uuid,
     },
 };
-use carrack_base::json_fields::Fields;
 
 /// A namespace as Consul's JSON has it.
 #[derive(Serialize)]

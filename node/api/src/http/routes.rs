@@ -4,6 +4,7 @@
 use axum::http::Method;
 use carrack_authority::federation::Table;
 
+pub use super::request::context::{NamespaceUse, Route};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, tokens},
     ca::{
@@ -29,8 +30,6 @@ use super::{
     },
     vault,
 };
-
-pub use super::request::context::{NamespaceUse, Route};
 
 /// Creates the first management token; only on the machine of a server.
 pub const BOOTSTRAP: &str = "/v1/acl/bootstrap";

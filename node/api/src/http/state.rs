@@ -7,6 +7,7 @@ use carrack_daemon::{
     agent::{leaf_cache::LeafCache, leaf_source::DeskSource},
     server::context::Context,
 };
+use carrack_integrations::auth::{jwt::key_cache::PlatformKeys, selector_cache::SelectorCache};
 use carrack_raft::WATCHERS_MAX;
 use tokio::{
     sync::Semaphore,
@@ -14,7 +15,6 @@ use tokio::{
 };
 
 use super::{acl::token_list_cache::SharedLists, forwarding::permits::Forwarding, request::authorization::Moment};
-use carrack_integrations::auth::{jwt::key_cache::PlatformKeys, selector_cache::SelectorCache};
 
 /// The most requests without a token that wait for a change at once: anybody can send them.
 const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;

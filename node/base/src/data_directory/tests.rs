@@ -1,5 +1,7 @@
 //! Tests of `data_directory`.
 
+use std::{fs, os::unix::fs::PermissionsExt};
+
 use carrack_authority::{
     id::{NodeId, StoreId},
     spiffe::Name,
@@ -7,7 +9,6 @@ use carrack_authority::{
 use uuid::Uuid;
 
 use super::*;
-use std::{fs, os::unix::fs::PermissionsExt};
 
 fn identity() -> NodeIdentity {
     NodeIdentity {

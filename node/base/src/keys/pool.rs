@@ -9,9 +9,8 @@ use std::{
     sync::Arc,
 };
 
-use tokio::sync::oneshot;
-
 pub use threads::SigningThreads;
+use tokio::sync::oneshot;
 
 /// The most jobs that wait: at 13,000 certificates a second and core (verify a CSR, sign a leaf), a third of a second of
 /// work for one core. A client that would wait longer is told to come back.

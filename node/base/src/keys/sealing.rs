@@ -12,9 +12,8 @@ use std::{
 };
 
 use age::secrecy::ExposeSecret;
-use zeroize::Zeroizing;
-
 use low_order::has_low_order;
+use zeroize::Zeroizing;
 
 /// The most recipients of one sealed value: seven voters in a joint configuration with seven others, the recovery
 /// recipient, and room for learners.

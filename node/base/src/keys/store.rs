@@ -6,9 +6,8 @@ mod file;
 use std::{collections::BTreeMap, fmt, io, path::PathBuf, str::FromStr, sync::Mutex};
 
 use carrack_authority::id::KeyId;
-use zeroize::Zeroizing;
-
 pub use file::FileKeyStore;
+use zeroize::Zeroizing;
 
 /// The most bytes of one file here: an RSA 4096 key takes 3.3 KiB, a server's certificate chain less than 10 KiB.
 pub const KEY_FILE_BYTES_MAX: usize = 64 * 1024;

@@ -17,10 +17,11 @@ use carrack_base::{
 };
 use serde_json::Value;
 
-use self::key_cache::{PlatformKeys, VerifyError};
-
 pub(crate) use self::settings::static_keys;
-use self::{key_cache::KeyEndpoint, mappings::ClaimMappings};
+use self::{
+    key_cache::{KeyEndpoint, PlatformKeys, VerifyError},
+    mappings::ClaimMappings,
+};
 
 /// The `Config` of a `jwt` auth method is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,9 +6,8 @@ use std::{
 };
 
 use carrack_authority::{State, WatchKey, id::Revision, levels::SELECTOR_ESCAPES, login::AuthMethod};
-use serde_json::Value;
-
 use carrack_base::expression::{BadExpression, Expression};
+use serde_json::Value;
 
 /// How many replaced or deleted selectors the cache may hold beyond the number of stored ones.
 const UNUSED_MAX: usize = 64;

@@ -22,15 +22,15 @@ fn example() -> (Issuance, Timestamp) {
 }
 
 /// The record as the server's API prints it.
-fn printed(sequence: u64, before: Digest) -> IssuanceRecord {
+fn printed(sequence: u64, before: Digest) -> IssuanceEntry {
     let (issuance, recorded_at) = example();
-    IssuanceRecord {
+    IssuanceEntry {
         sequence,
         serial: issuance.serial.to_string(),
         identity: issuance.identity.to_string(),
         dns_names: Vec::new(),
         grant: issuance.grant.to_string(),
-        spki_digest: issuance.public_key.to_string(),
+        public_key_digest: issuance.public_key.to_string(),
         certificate_digest: issuance.certificate.to_string(),
         not_before: issuance.not_before.to_string(),
         not_after: issuance.not_after.to_string(),
@@ -68,7 +68,7 @@ fn a_record_that_was_changed_breaks_the_chain() {
     export.last = Some((1, first));
     let second = printed(2, first);
     assert!(export.check(&second).is_ok());
-    let changed = IssuanceRecord { identity: "spiffe://example.org/ns/default/dc/dc1/svc/db".into(), ..second };
+    let changed = IssuanceEntry { identity: "spiffe://example.org/ns/default/dc/dc1/svc/db".into(), ..second };
     assert!(matches!(export.check(&changed), Err(CliError::BrokenChain { sequence: 2, .. })));
     let after_a_gap = printed(9, Digest([5; 32]));
     assert!(export.check(&after_a_gap).is_ok(), "the record before an expired one is not known");

@@ -1,5 +1,6 @@
 //! `carrack leaf list|revoke|revoked`: the leaves that a datacenter has issued, and those that are refused everywhere.
 
+use carrack_api::http::bodies::ca::IssuanceEntry;
 use carrack_authority::{acl::AccessorId, issuance::Grant, spiffe::SpiffeId};
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
@@ -7,7 +8,6 @@ use serde_json::json;
 use uuid::Uuid;
 
 use crate::cli::{
-    api::IssuanceRecord,
     ca::confirmation::{Change, Confirmation},
     client::Client,
     error::CliError,
@@ -160,7 +160,7 @@ pub(crate) async fn revoke(
         }
         (None, None, accessor) => {
             let grant = Grant::Token(AccessorId(accessor.unwrap_or_default())).to_string();
-            let fits = |record: &IssuanceRecord| record.grant == grant && is_identity_listed(&record.identity, client);
+            let fits = |record: &IssuanceEntry| record.grant == grant && is_identity_listed(&record.identity, client);
             if let Some(namespace) = client.listed_namespace() {
                 output.note(&format!("only certificates in the namespace `{namespace}` are revoked"));
             }
@@ -220,7 +220,7 @@ async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, clien
 
 /// Revokes all unexpired leaves whose records fit. Those that are revoked are listed also when one of them fails.
 async fn revoke_all(
-    fits: impl Fn(&IssuanceRecord) -> bool,
+    fits: impl Fn(&IssuanceEntry) -> bool,
     arguments: &LeafRevokeArgs,
     client: &Client,
     output: &mut Output<'_>,
@@ -245,11 +245,11 @@ async fn revoke_all(
     let confirmation =
         if revoked.is_empty() { Confirmation::local(change) } else { Confirmation::wait(change, client).await };
     if output.format() == Format::Json {
-        let entry = |record: &&IssuanceRecord| json!({ "SerialNumber": record.serial, "Identity": record.identity, "NotAfter": record.not_after });
+        let entry = |record: &&IssuanceEntry| json!({ "SerialNumber": record.serial, "Identity": record.identity, "NotAfter": record.not_after });
         output.json(&confirmation.added_to(json!({ "Revoked": revoked.iter().map(entry).collect::<Vec<_>>() })))?;
         return outcome;
     }
-    let row = |record: &&IssuanceRecord| [record.serial.clone(), record.identity.clone(), record.not_after.clone()];
+    let row = |record: &&IssuanceEntry| [record.serial.clone(), record.identity.clone(), record.not_after.clone()];
     output.table(["Revoked", "Identity", "Valid until"], revoked.iter().map(row))?;
     confirmation.print(output)?;
     if found.len() == REVOKED_AT_ONCE_MAX && outcome.is_ok() {

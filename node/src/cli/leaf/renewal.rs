@@ -2,6 +2,7 @@
 
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
+use carrack_api::http::bodies::ca::Roots;
 use carrack_authority::{
     id::Serial,
     key::Der,
@@ -27,7 +28,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::LeafGetArgs;
 use crate::cli::{
-    api::Roots,
     client::Client,
     error::{CliError, is_scheme_mismatch},
     server::run::start_logs,

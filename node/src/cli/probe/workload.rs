@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use carrack_api::http::bodies::ca::Roots;
 use carrack_authority::spiffe::TrustDomain;
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
@@ -16,7 +17,7 @@ use tokio::{task::JoinSet, time::sleep};
 use zeroize::Zeroizing;
 
 use super::Target;
-use crate::cli::{api::Roots, client::Client};
+use crate::cli::client::Client;
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf";

@@ -10,6 +10,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     data_directory::{BOOTSTRAP_RESET, DataDirectoryError},
+    json_fields::Fields,
     log,
 };
 use carrack_raft::error_chain::chain_of;
@@ -21,7 +22,6 @@ use crate::http::{
     error::HttpError,
     request::{context::Call, dns_rebinding::is_loopback, uuids::random_uuid},
 };
-use carrack_base::json_fields::Fields;
 
 /// `PUT /v1/acl/bootstrap`
 pub(crate) async fn bootstrap(call: Call) -> Result<Response, HttpError> {

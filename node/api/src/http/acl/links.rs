@@ -10,6 +10,7 @@ use carrack_authority::{
     redacted::Given,
     spiffe::Name,
 };
+use carrack_base::json_fields::Fields;
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -18,7 +19,6 @@ use crate::http::{
     error::HttpError,
     request::{authorization::service, parameters::parse_uuid},
 };
-use carrack_base::json_fields::Fields;
 
 /// The templates whose policies are those of an identity.
 const SERVICE_TEMPLATE: &str = "builtin/service";

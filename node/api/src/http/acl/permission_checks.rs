@@ -2,12 +2,12 @@
 
 use axum::response::Response;
 use carrack_authority::{acl::rules::Resource, redacted::Given, spiffe::Name};
+use carrack_base::json_fields::{Fields, json};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::links::namespace;
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::{Fields, json};
 
 /// The most questions of one request: Consul's.
 const QUESTIONS_MAX: usize = 64;

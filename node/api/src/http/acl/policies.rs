@@ -13,6 +13,7 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
+use carrack_base::json_fields::Fields;
 use serde::Serialize;
 
 use super::{
@@ -29,7 +30,6 @@ use crate::http::{
         uuids::{not_uuid, random_uuid},
     },
 };
-use carrack_base::json_fields::Fields;
 
 /// `GET /v1/acl/policies`
 pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {

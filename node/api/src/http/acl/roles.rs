@@ -13,6 +13,7 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
+use carrack_base::json_fields::Fields;
 use serde::Serialize;
 
 use super::{
@@ -32,7 +33,6 @@ use crate::http::{
         write_authorization::parse_namespace,
     },
 };
-use carrack_base::json_fields::Fields;
 
 /// A role as Consul's JSON has it.
 #[derive(Serialize)]

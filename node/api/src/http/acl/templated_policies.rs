@@ -9,13 +9,13 @@ use carrack_authority::{
     redacted::Given,
     spiffe::Name,
 };
+use carrack_base::json_fields::Fields;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::json::PolicyEntry;
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
 
 /// What stands for the name.
 const NAME: &str = "{{.Name}}";

@@ -9,12 +9,12 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_base::json_fields::Fields;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use uuid::Uuid;
 
 use super::links::{Identities, Link, identities, links, namespace, policies, roles};
 use crate::http::{error::HttpError, request::parameters::parse_uuid};
-use carrack_base::json_fields::Fields;
 
 /// The shortest life of a token that ends: Consul's `ACLTokenMinExpirationTTL`.
 const EXPIRATION_MIN: Duration = Duration::from_secs(60);

@@ -12,6 +12,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
+use carrack_base::json_fields::Fields;
 use carrack_integrations::auth::kubernetes::account::Account;
 use uuid::Uuid;
 
@@ -30,7 +31,6 @@ use crate::http::{
     },
     response::Answer,
 };
-use carrack_base::json_fields::Fields;
 
 /// The id is not repeated: people paste secrets where accessor ids belong.
 const NOT_FOUND: &str = "no token has this accessor ID";

@@ -14,13 +14,12 @@ use carrack_authority::{
     spiffe::Name,
     x509::CertificateFacts,
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::leader::compromise::leading_away;
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
 
 /// What was done.
 #[derive(Debug, Serialize)]

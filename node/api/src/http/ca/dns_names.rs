@@ -7,7 +7,7 @@ use carrack_authority::{
     Command, Rejection, State, WatchKey, id::Revision, leaf::check_name_under_roots, service_names::ServiceNames,
     spiffe::Name, x509::dns_name::DnsName,
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use serde::Serialize;
 
 use crate::http::{
@@ -17,7 +17,6 @@ use crate::http::{
         context::{Call, View},
     },
 };
-use carrack_base::json_fields::Fields;
 
 /// How often a change is decided anew because somebody else was faster.
 const TRIES: usize = 8;

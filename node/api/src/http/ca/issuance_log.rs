@@ -7,7 +7,7 @@ use carrack_authority::{State, WatchKey, issuance::IssuanceRecord, x509::dns_nam
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{bodies::ca::IssuanceEntry, error::HttpError, request::context::Call};
 
 /// The most records of one answer: about 700 KiB.
 const PAGE_RECORDS_MAX: u64 = 1000;
@@ -17,30 +17,7 @@ const PAGE_RECORDS_MAX: u64 = 1000;
 struct Page {
     head: String,
     length: u64,
-    records: Vec<Record>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Record {
-    sequence: u64,
-    serial: String,
-    identity: String,
-    #[serde(rename = "DNSNames", skip_serializing_if = "Vec::is_empty")]
-    dns_names: Vec<String>,
-    grant: String,
-    public_key_digest: String,
-    certificate_digest: String,
-    not_before: String,
-    not_after: String,
-    issuer: String,
-    holder: String,
-    deadline: String,
-    recorded_at: String,
-    index: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    superseded_by: Option<u64>,
-    hash: String,
+    records: Vec<IssuanceEntry>,
 }
 
 /// `GET /v1/carrack/issuance`: with an index it waits only while nothing is recorded after `after`, so that a reader who is
@@ -71,9 +48,9 @@ fn page(state: &State, after: u64, limit: usize) -> Page {
     Page { head: log.head().to_string(), length: log.length(), records }
 }
 
-fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<DnsName>>) -> Record {
+fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<DnsName>>) -> IssuanceEntry {
     let issuance = &record.issuance;
-    Record {
+    IssuanceEntry {
         sequence: record.sequence,
         serial: issuance.serial.to_string(),
         identity: issuance.identity.to_string(),

@@ -7,6 +7,7 @@ use carrack_authority::{
     trust::{JwtKey, signs_jwts},
 };
 use carrack_base::{
+    json_fields::Fields,
     jwt::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, jwk},
     log,
 };
@@ -24,7 +25,6 @@ use crate::http::{
         context::{Call, View, of_read},
     },
 };
-use carrack_base::json_fields::Fields;
 
 /// Where OpenID's clients look first.
 pub(crate) const CONFIGURATION: &str = "/.well-known/openid-configuration";

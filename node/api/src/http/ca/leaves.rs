@@ -9,6 +9,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffePath},
     time::Timestamp,
 };
+use carrack_base::json_fields::Fields;
 use serde::Serialize;
 use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -17,7 +18,6 @@ use crate::http::{
     error::HttpError,
     request::{authorization::service, context::Call},
 };
-use carrack_base::json_fields::Fields;
 
 /// The most leaves of one answer: about 400 KiB.
 const LEAVES_SHOWN_MAX: usize = 1000;

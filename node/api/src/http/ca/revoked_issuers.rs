@@ -7,11 +7,10 @@ use carrack_authority::{
     revocation::RevokedIssuer,
     root::{Root, RootPhase},
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use serde::Serialize;
 
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -11,7 +11,7 @@ use carrack_authority::{
     rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
     x509::{CertificateFacts, pem, supplied::SuppliedError},
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_integrations::provider::{
     ProviderError, RootRequest, SuppliedRootError, builtin::BUILTIN, external::Settings,
 };
@@ -26,7 +26,6 @@ use crate::http::{
     error::HttpError,
     request::context::{Call, View},
 };
-use carrack_base::json_fields::Fields;
 
 /// The place of a key that no provider outside has.
 const ON_SERVERS: &str = "the servers";

@@ -6,47 +6,14 @@ use carrack_authority::{
     root::{Ca, Root, RootPhase},
     x509::{CertificateFacts, pem},
 };
-use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::http::{
+    bodies::ca::{RootEntry, Roots},
     error::HttpError,
     request::{context::Call, parameters::Parameters},
     response::{Answer, Freshness, content_hash},
 };
-
-/// Consul's answer for the roots.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Roots {
-    #[serde(rename = "ActiveRootID")]
-    active_root_id: String,
-    trust_domain: String,
-    roots: Vec<RootEntry>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RootEntry {
-    #[serde(rename = "ID")]
-    id: String,
-    name: String,
-    /// Consul's field has 64 bits: the low ones of the serial.
-    serial_number: u64,
-    #[serde(rename = "SigningKeyID")]
-    signing_key_id: String,
-    external_trust_domain: String,
-    not_before: String,
-    not_after: String,
-    root_cert: String,
-    /// Cross-signed certificates alone: issuers travel in leaf chains.
-    intermediate_certs: Option<Vec<String>>,
-    active: bool,
-    private_key_type: &'static str,
-    private_key_bits: u32,
-    create_index: u64,
-    modify_index: u64,
-}
 
 const PEM_CHAIN: &str = "application/pem-certificate-chain";
 const KEY: WatchKey = WatchKey::Roots(Ca::Mesh);
@@ -175,7 +142,7 @@ fn entry(cluster: &str, root: &Root) -> Result<RootEntry, HttpError> {
         root_cert: pem::encode(pem::CERTIFICATE, &made.certificate),
         intermediate_certs: bridge,
         active: root.phase == RootPhase::Active,
-        private_key_type: made.key_kind.consul_type(),
+        private_key_type: made.key_kind.consul_type().into(),
         private_key_bits: made.key_kind.consul_bits(),
         create_index: root.created.0,
         modify_index: root.modified.0,

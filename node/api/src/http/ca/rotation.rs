@@ -17,7 +17,7 @@ use carrack_authority::{
         supplied::{can_bridge, is_below_another},
     },
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_integrations::provider::{ProviderError, Providers, RootRequest, signing::sha1_key_id};
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
@@ -27,7 +27,6 @@ use crate::http::{
     error::HttpError,
     request::{context::Call, parameters::Parameters},
 };
-use carrack_base::json_fields::Fields;
 
 /// Says that the next root may be without a bridge.
 pub(crate) const FLAG: &str = "ForceWithoutCrossSigning (`--without-cross-signing`)";

@@ -11,13 +11,12 @@ use carrack_authority::{
     },
     root::Ca,
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::leader::server_ca::operator_replacement;
 use carrack_raft::error_chain::chain_of;
 use serde::Serialize;
 
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

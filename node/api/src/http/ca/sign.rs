@@ -7,34 +7,14 @@ use carrack_authority::{
     key::Der,
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
-use serde::Serialize;
 
 use super::roots::bundle_pem;
-use crate::http::{embedded_agent::of_issue, error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
+use crate::http::{bodies::ca::SignedCertificate, embedded_agent::of_issue, error::HttpError, request::context::Call};
 
 /// PEM needs four characters for three bytes, and some for lines and labels.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
-
-#[derive(Serialize)]
-struct Signed {
-    #[serde(rename = "SerialNumber")]
-    serial_number: String,
-    #[serde(rename = "CertPEM")]
-    cert_pem: String,
-    #[serde(rename = "ChainPEM")]
-    chain_pem: String,
-    #[serde(rename = "RootsPEM")]
-    roots_pem: String,
-    #[serde(rename = "SpiffeID")]
-    spiffe_id: String,
-    #[serde(rename = "ValidAfter")]
-    valid_after: String,
-    #[serde(rename = "ValidBefore")]
-    valid_before: String,
-}
 
 /// `PUT /v1/carrack/sign`: what the token may be is decided on the identity in the CSR, here and again in the log.
 pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
@@ -62,9 +42,9 @@ pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&signed(&issued, &applied.state)?)?.with_index(issued.index).into_response())
 }
 
-fn signed(issued: &Issued, state: &State) -> Result<Signed, HttpError> {
+fn signed(issued: &Issued, state: &State) -> Result<SignedCertificate, HttpError> {
     let issuance = &issued.issuance;
-    Ok(Signed {
+    Ok(SignedCertificate {
         serial_number: issuance.serial.to_string(),
         cert_pem: certificate_pem(&issued.certificate),
         chain_pem: pem::encode_certificates(&issued.chain),

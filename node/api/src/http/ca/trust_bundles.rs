@@ -11,7 +11,7 @@ use carrack_authority::{
     time::Timestamp,
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
-use carrack_base::{jwt::document, log};
+use carrack_base::{json_fields::Fields, jwt::document, log};
 use carrack_integrations::auth::endpoint::check_bundle_url;
 use serde::Serialize;
 use serde_json::Value;
@@ -20,7 +20,6 @@ use crate::http::{
     error::HttpError,
     request::context::{Call, View},
 };
-use carrack_base::json_fields::Fields;
 
 /// Where other trust domains ask for it.
 pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";

@@ -14,7 +14,7 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
     x509::{CertificateFacts, pem},
 };
-use carrack_base::jwt::document;
+use carrack_base::{json_fields::Fields, jwt::document};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -26,7 +26,6 @@ use crate::http::{
         context::{Call, of_read},
     },
 };
-use carrack_base::json_fields::Fields;
 
 /// What is asked.
 pub(crate) struct Question {

@@ -6,6 +6,7 @@ use carrack_authority::{
     intention::{BadIntention, EntryDraft, Intention, PermissionDraft, SourceDraft},
     redacted::Given,
 };
+use carrack_base::json_fields::{Fields, json};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use uuid::Uuid;
@@ -18,7 +19,6 @@ use crate::http::{
     error::HttpError,
     request::{parameters::parse_uuid, uuids::not_uuid},
 };
-use carrack_base::json_fields::{Fields, json};
 
 /// The longest name of a field or kind that an error repeats.
 const REPEATED_CHARACTERS_MAX: usize = 64;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use axum::response::Response;
 use carrack_authority::spiffe::Name;
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
+use carrack_integrations::auth::binding_rules::Granted;
 
 use super::{
     super::{error::HttpError, operator::agents::agent_token, request::context::Call},
@@ -13,8 +14,6 @@ use super::{
     method_of, named_method,
     verifier::{Platform, Proof},
 };
-use carrack_base::json_fields::Fields;
-use carrack_integrations::auth::binding_rules::Granted;
 
 /// How long the agent has to join.
 const JOINED_WITHIN: Duration = Duration::from_secs(600);

@@ -14,8 +14,8 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
-use carrack_base::config::duration;
-use carrack_integrations::auth::kubernetes::KUBERNETES;
+use carrack_base::{config::duration, json_fields::Fields};
+use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::KUBERNETES};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -24,8 +24,6 @@ use crate::http::{
     error::HttpError,
     request::context::{Call, View},
 };
-use carrack_base::json_fields::Fields;
-use carrack_integrations::auth::jwt::JwtMethod;
 
 /// The type whose tokens are verified by public keys.
 const JWT: &str = "jwt";

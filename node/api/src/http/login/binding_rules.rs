@@ -10,6 +10,7 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
+use carrack_base::json_fields::Fields;
 use carrack_integrations::auth::kubernetes::KUBERNETES;
 use serde::Serialize;
 use uuid::Uuid;
@@ -23,7 +24,6 @@ use crate::http::{
         uuids::{not_uuid, random_uuid},
     },
 };
-use carrack_base::json_fields::Fields;
 
 /// The names of what a rule can bind to.
 const KINDS: [(&str, BindKind); 4] =

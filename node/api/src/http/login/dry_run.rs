@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use axum::response::Response;
 use carrack_authority::{login::AuthMethod, redacted::Given, stable_text::BINDING_RULE_TEST};
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
+use carrack_integrations::auth::binding_rules::{Granted, grant};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;
@@ -17,8 +18,6 @@ use super::{
     Shown, method_of, named_method,
     verifier::{Platform, Proof},
 };
-use carrack_base::json_fields::Fields;
-use carrack_integrations::auth::binding_rules::{Granted, grant};
 
 /// The list whose elements are attributes of one name.
 const LIST: &str = "list.";

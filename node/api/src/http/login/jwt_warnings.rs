@@ -1,9 +1,9 @@
 //! Warnings about `jwt` auth methods whose settings are valid but probably not intended.
 
 use carrack_authority::{State, login::AuthMethod};
+use carrack_integrations::auth::jwt::JwtMethod;
 
 use super::verifier::Platform;
-use carrack_integrations::auth::jwt::JwtMethod;
 
 /// The warning in the response to writing a method. It is `None` for other types of method.
 pub(crate) fn on_write(method: &AuthMethod) -> Option<String> {

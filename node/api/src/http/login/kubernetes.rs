@@ -9,7 +9,7 @@ use carrack_authority::{
     login::AuthMethod,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
-use carrack_base::{jwt::token::UnverifiedToken, log};
+use carrack_base::{json_fields::Fields, jwt::token::UnverifiedToken, log};
 use carrack_integrations::auth::{
     endpoint::Remote,
     kubernetes::{
@@ -26,7 +26,6 @@ use super::super::{
     error::HttpError,
     request::context::{Call, View},
 };
-use carrack_base::json_fields::Fields;
 
 /// What stands for the reviewer's token where it may not be read: as Consul has it for the secrets of tokens.
 const HIDDEN: &str = "<hidden>";

@@ -1,8 +1,9 @@
 //! What selectors and names may ask of a login: refused when they are written, if no login could answer.
 
-use super::{quoted, verifier::Platform};
 use carrack_base::expression::{Expression, Test};
 use carrack_integrations::auth::binding_rules::variables;
+
+use super::{quoted, verifier::Platform};
 
 impl Platform {
     fn lacks(&self, variable: &str) -> String {

@@ -3,6 +3,8 @@
 
 use axum::response::Response;
 use carrack_authority::{State, redacted::Given};
+use carrack_base::json_fields::Fields;
+use carrack_integrations::auth::binding_rules::Granted;
 use serde::Serialize;
 use serde_json::{Map, json};
 
@@ -15,8 +17,6 @@ use super::{
     },
     LoggedIn, Shown, log_in,
 };
-use carrack_base::json_fields::Fields;
-use carrack_integrations::auth::binding_rules::Granted;
 
 /// What the logins of other auth methods of Vault's consist of, and their names.
 const NOT_HERE: [(&str, &str); 5] = [

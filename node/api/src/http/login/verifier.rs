@@ -2,8 +2,11 @@
 
 use carrack_authority::{State, login::AuthMethod, redacted::Given, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD};
 use carrack_base::{jwt::token::UnverifiedToken, log};
-use carrack_integrations::auth::kubernetes::{
-    ANNOTATION, KUBERNETES, Proven, Trouble, account::Account, settings::Settings,
+use carrack_integrations::auth::{
+    binding_rules::interpolated,
+    jwt::{JwtMethod, key_cache::VerifyError},
+    kubernetes::{ANNOTATION, KUBERNETES, Proven, Trouble, account::Account, settings::Settings},
+    selector_cache::SelectorCache,
 };
 use serde_json::{Value, json};
 
@@ -15,11 +18,6 @@ use super::{
     auth_methods::read_config,
     kubernetes,
     unix::{CALLER, UNIX},
-};
-use carrack_integrations::auth::{
-    binding_rules::interpolated,
-    jwt::{JwtMethod, key_cache::VerifyError},
-    selector_cache::SelectorCache,
 };
 
 /// What selectors and bind names can ask of a service account, and of the pod that shows its token.

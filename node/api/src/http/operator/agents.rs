@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::response::Response;
 use carrack_authority::{Command, State, WatchKey, id::Digest, levels::readers::Reader, redacted::Given, spiffe::Name};
+use carrack_base::json_fields::Fields;
 use carrack_daemon::server::{
     agent_feed::connections::ConnectedAgent,
     enroll::{agent_token::create_agent_token, one_time_token::TOKEN_TTL_DEFAULT},
@@ -12,7 +13,6 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
 
 /// The most agents in one answer: the bound of its bytes.
 const AGENTS_SHOWN_MAX: usize = 10_000;

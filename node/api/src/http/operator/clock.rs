@@ -9,14 +9,13 @@ use carrack_authority::{
     id::NodeId,
     time::Timestamp,
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_raft::VotersClocks;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::raft;
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
 
 /// A leader has compared the clocks within this.
 const RECORDED_WITHIN: Duration = Duration::from_secs(10);

@@ -15,7 +15,10 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_base::config::{UNLIMITED, duration};
+use carrack_base::{
+    config::{UNLIMITED, duration},
+    json_fields::Fields,
+};
 use carrack_daemon::server::enroll::{
     federation_token::{ExternalAddresses, create_federation_token_via},
     one_time_token::TOKEN_TTL_DEFAULT,
@@ -24,12 +27,17 @@ use carrack_federation::{
     ports::WanError,
     secondary::{SecondaryStatus, StreamError},
 };
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::raft;
-use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
+use crate::http::{
+    bodies::federation::{
+        DatacenterEntry, Federation, HiddenTokenEntry, SecondaryEntry, StreamEntry, UnsignedIssuer, WithheldCounts,
+    },
+    error::HttpError,
+    request::context::Call,
+};
 
 /// The most hidden tokens that are shown: a person looks at a few, and mends their cause.
 const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;
@@ -37,122 +45,11 @@ const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;
 /// For how long the primary may be unheard before a server that does not lead calls it a problem: the log is told every half minute.
 const SILENT_MAX: Duration = Duration::from_secs(90);
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct FederationEntry {
-    datacenter: String,
-    primary: String,
-    trust_domain: String,
-    cluster_id: String,
-    wan_addresses: Vec<String>,
-    datacenters: Vec<DatacenterEntry>,
-    secondary: Option<SecondaryEntry>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct DatacenterEntry {
-    name: String,
-    cluster_id: String,
-    primary: bool,
-    wan_addresses: Vec<String>,
-    known_since: String,
-    /// `None` between two secondaries, which exchange no reports.
-    last_contact: Option<String>,
-    last_contact_seconds_ago: Option<u64>,
-    /// In the primary: the unexpired issuers that were signed for it.
-    issuers: Option<usize>,
-    /// In the primary: when the last of them ends.
-    issuers_until: Option<String>,
-    /// In the primary: the feature level that it reads.
-    feature_level: Option<u32>,
-    /// In the primary: what it is not sent, because it would misread it.
-    withheld: Option<WithheldEntry>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct WithheldEntry {
-    policies: usize,
-    tokens: usize,
-    intentions: usize,
-}
-
-/// How a secondary stands with the primary.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct SecondaryEntry {
-    primary: String,
-    /// Until when it issues without the primary: the end of the last of this datacenter's live issuers, or of the time that it may go on
-    /// without hearing whether it is halted.
-    issues_until: Option<String>,
-    issues_for_seconds: u64,
-    /// How long tokens of all datacenters are honoured after the primary was heard.
-    token_staleness_max: String,
-    /// How long it issues after the primary was heard.
-    halt_staleness_max: String,
-    /// Whether that is over, so that nothing is issued.
-    halt_unknown: bool,
-    streams: Vec<StreamEntry>,
-    /// On another server than the leader: who leads, and alone knows what is told on the leader.
-    leader: Option<String>,
-    /// On the leader: servers whose issuer the primary did not sign at the last try.
-    unsigned_issuers: Vec<UnsignedEntry>,
-    /// On the leader: why the primary does not know where this datacenter is now.
-    unannounced: Option<String>,
-    /// On the leader: why the primary's roots are not taken over, and what to do.
-    refused_roots: Option<String>,
-    /// On the leader: why the primary does not know where this datacenter is with the roots.
-    unstood: Option<String>,
-    /// The primary's tokens that are not honoured here, because a local one has their accessor id or secret; the first of them.
-    hidden_tokens: Vec<HiddenTokenEntry>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct HiddenTokenEntry {
-    #[serde(rename = "AccessorID")]
-    accessor: String,
-    /// The local one.
-    #[serde(rename = "LocalAccessorID")]
-    local: String,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct StreamEntry {
-    table: &'static str,
-    /// The primary's revision up to which it is here.
-    revision: u64,
-    /// Whether the whole table is being read.
-    reading: bool,
-    heard_at: Option<String>,
-    /// On the leader: whether the stream is open.
-    open: Option<bool>,
-    /// On the leader: how many revisions the primary was ahead when it was heard last, all tables together.
-    lag: Option<u64>,
-    /// On the leader: how long ago the primary was heard.
-    silent_seconds: Option<u64>,
-    #[serde(serialize_with = "as_message")]
-    trouble: Option<StreamError>,
-}
-
-fn as_message<S: Serializer>(error: &Option<StreamError>, serializer: S) -> Result<S::Ok, S::Error> {
-    error.as_ref().map(ToString::to_string).serialize(serializer)
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct UnsignedEntry {
-    node_name: String,
-    reason: String,
-}
-
 /// `GET /v1/carrack/federation`
 pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let view = call.view().await?;
     let own = view.state().own_datacenter().ok_or(HttpError::NoLeader)?;
-    let entry = FederationEntry {
+    let entry = Federation {
         datacenter: own.name.to_string(),
         primary: view.state().primary().unwrap_or(&own.name).to_string(),
         trust_domain: call.edge.context.identity.trust_domain.to_string(),
@@ -195,7 +92,7 @@ fn datacenter(call: &Call, state: &State, other: &Datacenter) -> DatacenterEntry
         issuers: is_primary_here.then_some(ends.len()),
         issuers_until: ends.into_iter().max().map(|end| end.to_string()),
         feature_level: is_primary_here.then_some(reads.0),
-        withheld: (is_primary_here && !is_all_sent).then_some(WithheldEntry { policies, tokens, intentions }),
+        withheld: (is_primary_here && !is_all_sent).then_some(WithheldCounts { policies, tokens, intentions }),
     }
 }
 
@@ -221,7 +118,7 @@ pub(crate) fn secondary(call: &Call, state: &State) -> Option<SecondaryEntry> {
         streams: Table::ALL.map(|table| stream(state, known, table)).into(),
         leader: raft::leader_elsewhere(call, state),
         unsigned_issuers: unsigned
-            .map(|(node, reason)| UnsignedEntry { node_name: raft::name(state, *node), reason: reason.clone() })
+            .map(|(node, reason)| UnsignedIssuer { node_name: raft::name(state, *node), reason: reason.clone() })
             .collect(),
         unannounced: known.and_then(|known| known.unannounced.clone()),
         refused_roots: known.and_then(|known| known.refused_roots.as_ref()).map(lost_activation::refused_roots),
@@ -247,7 +144,7 @@ fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> Strea
     let stream = known.and_then(|known| known.streams.get(&table));
     let was_heard = progress.heard_at != Timestamp::EPOCH;
     StreamEntry {
-        table: table.as_str(),
+        table: table.as_str().into(),
         revision: progress.cursor.revision.0,
         reading: progress.cursor.reading.is_some(),
         heard_at: was_heard.then(|| progress.heard_at.to_string()),
@@ -436,7 +333,7 @@ mod tests {
 
     fn stream(table: Table, trouble: Option<&StreamError>) -> StreamEntry {
         StreamEntry {
-            table: table.as_str(),
+            table: table.as_str().into(),
             revision: 1,
             reading: false,
             heard_at: None,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::{http::StatusCode, response::Response};
 use carrack_authority::{Command, State, WatchKey, id::NodeId, member::Member, redacted::Given, spiffe::Name};
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::server::{
     cluster::quorum_check::Staying,
     enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
@@ -15,32 +15,13 @@ use zeroize::Zeroizing;
 
 use super::{raft, replica_status::Standing};
 use crate::http::{
+    bodies::status::MemberEntry,
     error::HttpError,
     request::context::{Call, View},
 };
-use carrack_base::json_fields::Fields;
 
 /// How long the answer waits for a removal, which the leader carries out step by step.
 const REMOVAL_WITHIN: Duration = Duration::from_secs(15);
-
-/// A server, as lists show it.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct MemberEntry {
-    node_id: u64,
-    node_name: String,
-    raft_address: String,
-    grpc_address: String,
-    role: &'static str,
-    voter: bool,
-    leaving: bool,
-    feature_level: u32,
-    certificate_expiry: Option<String>,
-    reachable: Option<bool>,
-    replication_lag: Option<u64>,
-    /// The accessor of the ACL token by which its join token was made, where that was recorded.
-    admitted_by: Option<String>,
-}
 
 /// The servers, by id.
 pub(crate) fn entries(state: &State, standing: &Standing) -> Vec<MemberEntry> {
@@ -53,7 +34,7 @@ fn entry(state: &State, member: &Member, standing: &Standing) -> MemberEntry {
         node_name: member.name.to_string(),
         raft_address: member.addresses.raft.clone(),
         grpc_address: member.addresses.grpc.clone(),
-        role: standing.role_of(member.node),
+        role: standing.role_of(member.node).into(),
         voter: standing.voters.contains(&member.node),
         leaving: member.is_leaving,
         feature_level: member.supports.0,

@@ -4,27 +4,12 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{State, id::NodeId};
 use carrack_raft::Transfer;
-use serde::Serialize;
 
 use super::{raft, replica_status::Standing};
-
-/// A snapshot on its way.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct TransferEntry {
-    from_node: String,
-    to_node: String,
-    /// The last entry of the log in it.
-    last_index: u64,
-    /// What has left its sender, or has arrived where this server receives it.
-    bytes: u64,
-    /// What it has in all; only its sender knows.
-    bytes_total: Option<u64>,
-    seconds: u64,
-}
+use crate::http::bodies::status::SnapshotTransfer;
 
 /// Those that are sent, then those that are received.
-pub(crate) fn entries(state: &State, standing: &Standing) -> Vec<TransferEntry> {
+pub(crate) fn entries(state: &State, standing: &Standing) -> Vec<SnapshotTransfer> {
     let own = standing.node;
     let sent = all(&standing.sending).map(|(to, transfer)| entry(state, own, to, transfer));
     let received = all(&standing.receiving).map(|(from, transfer)| entry(state, from, own, transfer));
@@ -35,8 +20,8 @@ fn all(transfers: &BTreeMap<NodeId, Transfer>) -> impl Iterator<Item = (NodeId, 
     transfers.iter().map(|(node, transfer)| (*node, *transfer))
 }
 
-fn entry(state: &State, from: NodeId, to: NodeId, transfer: Transfer) -> TransferEntry {
-    TransferEntry {
+fn entry(state: &State, from: NodeId, to: NodeId, transfer: Transfer) -> SnapshotTransfer {
+    SnapshotTransfer {
         from_node: raft::name(state, from),
         to_node: raft::name(state, to),
         last_index: transfer.last,

@@ -25,108 +25,22 @@ use carrack_daemon::{
     },
 };
 use carrack_raft::rejoin;
-use serde::Serialize;
 
 use super::{
-    federation, federation::SecondaryEntry, health, integration_problems, members, members::MemberEntry, raft,
-    replica_status::Standing, snapshot_transfers, snapshot_transfers::TransferEntry, upgrade, upgrade::UpgradeEntry,
+    federation, health, integration_problems, members, raft, replica_status::Standing, snapshot_transfers, upgrade,
 };
 use crate::http::{
-    ca::revoked_issuers::revoked_issuer_advice, error::HttpError, login::namespace_references, request::context::Call,
+    bodies::status::{Acknowledgement, BundleStatus, CaSummary, IssuerSummary, Leader, RootSummary, Status},
+    ca::revoked_issuers::revoked_issuer_advice,
+    error::HttpError,
+    login::namespace_references,
+    request::context::Call,
 };
 
 /// With more of them the cause is one: the network, or the servers.
 const OVERDUE_AGENTS_SHOWN: usize = 5;
 /// The tasks whose troubles are not the CA's.
 const LOGINS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Status {
-    datacenter: String,
-    trust_domain: String,
-    cluster_id: String,
-    node_id: u64,
-    node_name: String,
-    role: &'static str,
-    term: u64,
-    leader: Option<Leader>,
-    last_log_index: u64,
-    committed_index: u64,
-    applied_index: u64,
-    snapshot_index: u64,
-    snapshot_transfers: Vec<TransferEntry>,
-    feature_level: u32,
-    upgrade: Option<UpgradeEntry>,
-    log_time: String,
-    clock_ready: bool,
-    halted: bool,
-    issuance_count: u64,
-    issuance_head: String,
-    issuance_live: usize,
-    current_leaves: usize,
-    members: Vec<MemberEntry>,
-    secondary: Option<SecondaryEntry>,
-    bundle: BundleEntry,
-    ca: CaEntry,
-    problems: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Leader {
-    node_id: u64,
-    node_name: String,
-}
-
-/// What agents have of the roots that verifiers trust.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct BundleEntry {
-    revision: u64,
-    servers: Vec<AcknowledgementEntry>,
-}
-
-/// What a server said of its agents.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct AcknowledgementEntry {
-    node_name: String,
-    /// The newest bundle of which it said that all of its agents have it.
-    acknowledged: Option<u64>,
-    told_at: Option<String>,
-    lagging_count: u64,
-    /// The first of the agents that lag.
-    lagging: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct CaEntry {
-    initialized: bool,
-    active_root_id: Option<String>,
-    roots: Vec<RootEntry>,
-    issuers: Vec<IssuerEntry>,
-    last_error: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RootEntry {
-    id: String,
-    phase: &'static str,
-    not_after: String,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct IssuerEntry {
-    id: String,
-    node_name: String,
-    root_id: String,
-    not_after: String,
-    phase: &'static str,
-}
 
 /// `GET /v1/carrack/status`
 pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
@@ -149,7 +63,7 @@ fn status(call: &Call, state: &State) -> Status {
         cluster_id: own.cluster.to_string(),
         node_id: own.node.0,
         node_name: own.name.to_string(),
-        role: standing.role(),
+        role: standing.role().into(),
         term: standing.term,
         leader,
         last_log_index: standing.last_log,
@@ -168,8 +82,8 @@ fn status(call: &Call, state: &State) -> Status {
         current_leaves: issuances.current(),
         members: members::entries(state, &standing),
         secondary: federation::secondary(call, state),
-        bundle: bundle(state),
-        ca: ca(state, troubles.into_iter().find(|(task, _)| !LOGINS.contains(task)).map(|(_, text)| text)),
+        bundle: Some(bundle(state)),
+        ca: Some(ca(state, troubles.into_iter().find(|(task, _)| !LOGINS.contains(task)).map(|(_, text)| text))),
         problems,
     }
 }
@@ -357,10 +271,10 @@ fn overdue(state: &State, now: Timestamp) -> Vec<String> {
     overdue.collect()
 }
 
-fn bundle(state: &State) -> BundleEntry {
+fn bundle(state: &State) -> BundleStatus {
     let entry = |member: &std::sync::Arc<Member>| {
         let told = state.acknowledgement(member.node);
-        AcknowledgementEntry {
+        Acknowledgement {
             node_name: member.name.to_string(),
             acknowledged: told.map(|told| told.bundle.0),
             told_at: told.map(|told| told.told_at.to_string()),
@@ -368,7 +282,7 @@ fn bundle(state: &State) -> BundleEntry {
             lagging: told.map(|told| told.lagging.named.iter().map(ToString::to_string).collect()).unwrap_or_default(),
         }
     };
-    BundleEntry { revision: state.bundle_revision().0, servers: state.members().map(entry).collect() }
+    BundleStatus { revision: state.bundle_revision().0, servers: state.members().map(entry).collect() }
 }
 
 /// The agents of a server that go on with an older bundle.
@@ -386,9 +300,9 @@ fn lagging(state: &State, member: &Member, now: Timestamp) -> Option<String> {
     ))
 }
 
-fn ca(state: &State, last_error: Option<String>) -> CaEntry {
+fn ca(state: &State, last_error: Option<String>) -> CaSummary {
     let roots = state.roots(Ca::Mesh);
-    CaEntry {
+    CaSummary {
         initialized: roots.active().is_some(),
         active_root_id: roots.active().map(|root| root.made.id.to_string()),
         roots: roots.bundle().iter().map(|root| root_entry(root)).collect(),
@@ -397,19 +311,23 @@ fn ca(state: &State, last_error: Option<String>) -> CaEntry {
     }
 }
 
-fn root_entry(root: &Root) -> RootEntry {
-    RootEntry { id: root.made.id.to_string(), phase: root.phase.as_str(), not_after: root.made.not_after.to_string() }
+fn root_entry(root: &Root) -> RootSummary {
+    RootSummary {
+        id: root.made.id.to_string(),
+        phase: root.phase.as_str().into(),
+        not_after: root.made.not_after.to_string(),
+    }
 }
 
-fn issuer_entry(state: &State, issuer: &Issuer) -> IssuerEntry {
-    IssuerEntry {
+fn issuer_entry(state: &State, issuer: &Issuer) -> IssuerSummary {
+    IssuerSummary {
         id: issuer.id.to_string(),
         node_name: raft::name(state, issuer.node),
         root_id: issuer.root.to_string(),
         not_after: issuer.not_after.to_string(),
         phase: match issuer.phase {
-            IssuerPhase::Live => "live",
-            IssuerPhase::Retired => "retired",
+            IssuerPhase::Live => "live".into(),
+            IssuerPhase::Retired => "retired".into(),
         },
     }
 }

@@ -5,39 +5,24 @@ use carrack_authority::{
     Command, State, WatchKey,
     plan::upgrade::{Upgrade, upgrade},
 };
-use serde::Serialize;
-
-use crate::http::{error::HttpError, request::context::Call};
 use carrack_base::json_fields::Fields;
 
-/// How far an upgrade is.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct UpgradeEntry {
-    feature_level: u32,
-    newest_feature_level: u32,
-    can_finish: bool,
-    older_servers: Vec<OlderServer>,
-}
-
-/// A server that cannot read what the newest ones would write.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct OlderServer {
-    node_name: String,
-    feature_level: u32,
-}
+use crate::http::{
+    bodies::status::{OlderServer, UpgradeStatus},
+    error::HttpError,
+    request::context::Call,
+};
 
 /// The upgrade that is under way, if one is.
-pub(crate) fn under_way(state: &State) -> Option<UpgradeEntry> {
+pub(crate) fn under_way(state: &State) -> Option<UpgradeStatus> {
     let upgrade = upgrade(state);
     upgrade.is_under_way().then(|| entry(&upgrade))
 }
 
-fn entry(upgrade: &Upgrade) -> UpgradeEntry {
+fn entry(upgrade: &Upgrade) -> UpgradeStatus {
     let older = upgrade.older.iter();
     let older = older.map(|(name, level)| OlderServer { node_name: name.to_string(), feature_level: level.0 });
-    UpgradeEntry {
+    UpgradeStatus {
         feature_level: upgrade.level.0,
         newest_feature_level: upgrade.newest.0,
         can_finish: upgrade.can_finish(),

@@ -7,14 +7,13 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
 };
 use carrack_authority::{redacted::Given, spiffe::Name};
-use carrack_base::{config::duration, telemetry::prometheus_text::Form};
+use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::Form};
 use carrack_raft::ports::Entropy;
 use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use crate::http::error::HttpError;
-use carrack_base::expression::Expression;
 
 /// How long a blocking query waits if it does not say.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);

@@ -13,7 +13,7 @@ use carrack_authority::{
     time::{Timestamp, span},
     x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
 };
-use carrack_base::config::duration;
+use carrack_base::{config::duration, json_fields::Fields};
 use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
 use serde::Serialize;
 use serde_json::Value;
@@ -24,7 +24,6 @@ use super::{
     chain::up_to_root,
     data,
 };
-use carrack_base::json_fields::Fields;
 
 /// PEM needs four characters for three bytes, and some for lines and labels.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;

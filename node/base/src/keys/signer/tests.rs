@@ -5,7 +5,6 @@ use aws_lc_rs::{
     signature::{self, EcdsaKeyPair, UnparsedPublicKey, VerificationAlgorithm},
 };
 use carrack_authority::key::KeyKind;
-
 use sha2::{Digest as _, Sha256};
 
 use super::*;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use carrack_base::json_fields::Fields;
 use serde_json::{Map, Value, json};
 
 use super::{
     ConfigError,
     settings::{LIST_MAX, invalid},
 };
-use carrack_base::json_fields::Fields;
 
 /// 2^53. From this magnitude on, different integers parse to the same `f64`.
 const EXACT_FLOAT_LIMIT: f64 = 9_007_199_254_740_992.0;

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use crate::auth::endpoint::Remote;
 use carrack_authority::redacted::Given;
 use carrack_base::{
     config::duration,
+    json_fields::{FieldError, Fields},
     jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
     keys::public::{blocks, expect_public},
 };
 use serde_json::Value;
 
 use super::{ConfigError, JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
-use carrack_base::json_fields::{FieldError, Fields};
+use crate::auth::endpoint::Remote;
 
 /// Consul's default for `ExpirationLeeway` and `NotBeforeLeeway`.
 const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);

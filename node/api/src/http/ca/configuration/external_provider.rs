@@ -8,7 +8,7 @@ use carrack_authority::{
     id::Revision,
     root::{Ca, Root},
 };
-use carrack_base::log;
+use carrack_base::{json_fields::Fields, log};
 use carrack_integrations::provider::{
     ProviderError, RootRequest,
     aws::AwsSettings,
@@ -22,7 +22,6 @@ use serde_json::{Map, Value, json};
 
 use super::{AWS, HSM, PROVIDERS, VAULT};
 use crate::http::{error::HttpError, request::context::Call};
-use carrack_base::json_fields::Fields;
 
 /// What the provider that is asked for means for the root.
 #[derive(Default)]

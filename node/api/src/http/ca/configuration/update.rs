@@ -4,6 +4,7 @@ use std::{fmt, time::Duration};
 
 use axum::body::Bytes;
 use carrack_authority::{ca_config::CaConfig, key::KeyKind};
+use carrack_base::json_fields::{Fields, json};
 use carrack_integrations::provider::external::Settings;
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -13,7 +14,6 @@ use super::{
     external_provider::{read_settings, without_secrets},
 };
 use crate::http::error::HttpError;
-use carrack_base::json_fields::{Fields, json};
 
 /// What is asked for.
 pub(super) struct Wanted {

@@ -2,13 +2,14 @@
 
 use std::{fmt, time::Duration};
 
-use crate::auth::endpoint::{Remote, body_of, failed};
 use carrack_base::{
     jwt::{key_set::KeySet, printable},
     log,
 };
 use reqwest::Url;
 use serde_json::Value;
+
+use crate::auth::endpoint::{Remote, body_of, failed};
 
 /// The timeout of one request, including its redirects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::auth::endpoint::Remote;
 use axum::{Json, Router, http::StatusCode, response::Redirect, routing::get};
 use carrack_base::jwt::{algorithm::Algorithm, token::UnverifiedToken};
 use futures::{FutureExt, future::join_all};
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::{super::tests::Issuer, *};
+use crate::auth::endpoint::Remote;
 
 #[derive(Clone)]
 enum Reply {

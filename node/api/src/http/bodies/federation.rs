@@ -1,11 +1,10 @@
-//! What is answered about other datacenters.
+//! The response body of `/v1/carrack/federation`.
 
-use serde::Deserialize;
-
-use crate::cli::federation::Withheld;
+use carrack_federation::secondary::StreamError;
+use serde::{Deserialize, Serialize};
 
 /// `GET /v1/carrack/federation`
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Federation {
     /// The datacenter that answered.
@@ -22,16 +21,15 @@ pub struct Federation {
     pub wan_addresses: Vec<String>,
     /// The other datacenters.
     #[serde(default)]
-    pub datacenters: Vec<FederationDatacenter>,
+    pub datacenters: Vec<DatacenterEntry>,
     /// In a secondary: how it stands with the primary.
-    #[serde(default)]
-    pub secondary: Option<Secondary>,
+    pub secondary: Option<SecondaryEntry>,
 }
 
 /// A datacenter.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct FederationDatacenter {
+pub struct DatacenterEntry {
     /// The name.
     pub name: String,
     /// The cluster's id.
@@ -46,29 +44,40 @@ pub struct FederationDatacenter {
     /// When it joined, or was first heard of.
     #[serde(default)]
     pub known_since: String,
-    /// When the last message from it arrived.
+    /// `None` between two secondaries, which exchange no reports.
     pub last_contact: Option<String>,
     /// How long ago that was.
     pub last_contact_seconds_ago: Option<u64>,
-    /// Its unexpired issuers.
-    pub issuers: Option<u64>,
-    /// When the last of them ends.
+    /// In the primary: the unexpired issuers that were signed for it.
+    pub issuers: Option<usize>,
+    /// In the primary: when the last of them ends.
     pub issuers_until: Option<String>,
     /// In the primary: the feature level that it reads.
-    #[serde(default)]
     pub feature_level: Option<u32>,
-    /// In the primary: what it is not sent.
-    #[serde(default)]
-    pub withheld: Option<Withheld>,
+    /// In the primary: what it is not sent, because it would misread it.
+    pub withheld: Option<WithheldCounts>,
+}
+
+/// What a datacenter is not sent, because it would misread it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct WithheldCounts {
+    /// Policies.
+    pub policies: usize,
+    /// Tokens.
+    pub tokens: usize,
+    /// Intentions.
+    pub intentions: usize,
 }
 
 /// How a secondary stands with the primary.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Secondary {
+pub struct SecondaryEntry {
     /// The primary.
     pub primary: String,
-    /// Until when it issues without the primary.
+    /// Until when it issues without the primary: the end of the last of this datacenter's live issuers, or of the time that it may go on
+    /// without hearing whether it is halted.
     pub issues_until: Option<String>,
     /// In how many seconds that is.
     #[serde(default)]
@@ -84,42 +93,39 @@ pub struct Secondary {
     pub halt_unknown: bool,
     /// The tables that are followed.
     #[serde(default)]
-    pub streams: Vec<FollowedTable>,
-    /// Who leads, if the server that was asked does not.
-    #[serde(default)]
+    pub streams: Vec<StreamEntry>,
+    /// On another server than the leader: who leads, and alone knows what is told on the leader.
     pub leader: Option<String>,
-    /// Servers whose issuer was not signed.
+    /// On the leader: servers whose issuer the primary did not sign at the last try.
     #[serde(default)]
     pub unsigned_issuers: Vec<UnsignedIssuer>,
-    /// Why the primary does not know where this datacenter is.
-    #[serde(default)]
+    /// On the leader: why the primary does not know where this datacenter is now.
     pub unannounced: Option<String>,
-    /// Why the primary's roots are not taken over, and what to do.
-    #[serde(default)]
+    /// On the leader: why the primary's roots are not taken over, and what to do.
     pub refused_roots: Option<String>,
-    /// Why the primary does not know where this datacenter is with the roots.
-    #[serde(default)]
+    /// On the leader: why the primary does not know where this datacenter is with the roots.
     pub unstood: Option<String>,
-    /// The first of the primary's tokens that are not honoured here.
+    /// The primary's tokens that are not honoured here, because a local one has their accessor id or secret; the first of them.
     #[serde(default)]
-    pub hidden_tokens: Vec<HiddenToken>,
+    pub hidden_tokens: Vec<HiddenTokenEntry>,
 }
 
 /// A token of the primary behind a local one.
-#[derive(Debug, Deserialize)]
-pub struct HiddenToken {
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct HiddenTokenEntry {
     /// Its accessor id.
     #[serde(rename = "AccessorID")]
     pub accessor: String,
-    /// That of the local one.
+    /// The local one.
     #[serde(rename = "LocalAccessorID")]
     pub local: String,
 }
 
 /// A table that a secondary follows.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct FollowedTable {
+pub struct StreamEntry {
     /// Its name.
     pub table: String,
     /// The primary's revision up to which it is here.
@@ -129,18 +135,19 @@ pub struct FollowedTable {
     pub reading: bool,
     /// When the primary was heard, by the log.
     pub heard_at: Option<String>,
-    /// Whether the stream is open.
+    /// On the leader: whether the stream is open.
     pub open: Option<bool>,
-    /// How many revisions are missing.
+    /// On the leader: how many revisions the primary was ahead when it was heard last, all tables together.
     pub lag: Option<u64>,
-    /// How long ago the primary was heard.
+    /// On the leader: how long ago the primary was heard.
     pub silent_seconds: Option<u64>,
     /// What is wrong.
-    pub trouble: Option<String>,
+    #[serde(with = "message", default)]
+    pub trouble: Option<StreamError>,
 }
 
 /// A server whose issuer the primary did not sign.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct UnsignedIssuer {
     /// The server.
@@ -149,16 +156,17 @@ pub struct UnsignedIssuer {
     pub reason: String,
 }
 
-/// `PUT /v1/carrack/federation/token`
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct FederationToken {
-    /// The token.
-    pub token: String,
-    /// The datacenter that it is for.
-    pub datacenter: String,
-    /// Its end.
-    pub expires_at: String,
-    /// The command that uses it.
-    pub command: String,
+/// A stream error is its message in JSON.
+mod message {
+    use serde::{Deserializer, Serializer};
+
+    use super::{Deserialize, Serialize, StreamError};
+
+    pub(super) fn serialize<S: Serializer>(error: &Option<StreamError>, serializer: S) -> Result<S::Ok, S::Error> {
+        error.as_ref().map(ToString::to_string).serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<StreamError>, D::Error> {
+        Ok(Option::<String>::deserialize(deserializer)?.map(StreamError::Other))
+    }
 }
