@@ -221,7 +221,7 @@ impl Starts {
         self.refuse_itself(format!(
             "this server runs from an old copy of its data directory, or twice: server {from} knows it by start {} with entry {}, this is \
              {} with entry {}. It has forgotten what it acknowledged, and the others refuse it: {}. Where every server of the \
-             datacenter was restored from a copy, docs/recovery.md says how they begin again",
+             datacenter was restored from a copy, docs/operations/recovery.md says how they begin again",
             known.start.number,
             known.has,
             beside(self.start, known.start),
@@ -254,7 +254,7 @@ impl Starts {
             format!(
                 "{}, and no majority has the same. Issuing goes on: `carrack ca halt` stops it. Start the servers that are off: they \
                  may make a majority. Keep every data directory and every server running, and compare {COMPARED} of each. Then \
-                 `carrack members remove` each server that is wrong, before any joins anew (docs/recovery.md)",
+                 `carrack members remove` each server that is wrong, before any joins anew (docs/operations/recovery.md)",
                 compared(differing)
             )
         });
@@ -399,7 +399,7 @@ const COMPARED: &str = "`carrack acl token list --stale` and `carrack issuance e
 fn compare_and_rejoin(node: NodeId) -> String {
     format!(
         "Keep its data directory: it may have what the others have forgotten, such as a deletion. Compare {COMPARED} of both sides \
-         (docs/recovery.md), and do again on the others what server {node} alone has. To go on with the others then, {}",
+         (docs/operations/recovery.md), and do again on the others what server {node} alone has. To go on with the others then, {}",
         rejoin(node)
     )
 }

@@ -23,7 +23,7 @@ use tempfile::TempDir;
 
 use crate::programs::{moved, pasted};
 
-const PAGE: &str = include_str!("../../docs/proxies.md");
+const PAGE: &str = include_str!("../../docs/guides/proxies.md");
 
 /// Ends a process with the test.
 pub(crate) struct Killed(pub(crate) Child);

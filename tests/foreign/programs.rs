@@ -1,4 +1,4 @@
-//! Programs that take their certificate from a file serve TLS through a rotation of the root, by the configurations of `docs/programs.md`:
+//! Programs that take their certificate from a file serve TLS through a rotation of the root, by the configurations of `docs/guides/programs.md`:
 //! connections are opened to them all the time, and none fails.
 
 use std::{
@@ -20,7 +20,7 @@ use carrack_tests::{
 use rustix::process::{Pid, Signal, getuid, kill_process};
 use tempfile::TempDir;
 
-const PAGE: &str = include_str!("../../docs/programs.md");
+const PAGE: &str = include_str!("../../docs/guides/programs.md");
 /// How many connections prove that a program still serves.
 const CONNECTIONS: u64 = 50;
 

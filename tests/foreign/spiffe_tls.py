@@ -1,4 +1,4 @@
-# Before a program of docs/proxies.md: it is one of the services that its user is, and tells when that has another leaf.
+# Before a program of docs/guides/proxies.md: it is one of the services that its user is, and tells when that has another leaf.
 import sys
 
 import spiffe

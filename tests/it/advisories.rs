@@ -1,5 +1,5 @@
 //! Holes that others had and that no other story here asks for: each test bears the advisory's name, and fails if the hole were here.
-//! `docs/advisories.md` has them all.
+//! `docs/reference/advisories.md` has them all.
 
 use std::{fs, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The shell blocks of the README and of `docs/servers.md`, run as they stand: what a reader types first must work.
+//! The shell blocks of the README and of `docs/guides/servers.md`, run as they stand: what a reader types first must work.
 
 use std::{
     fs::{self, File},
@@ -109,7 +109,7 @@ fn the_first_commands_of_the_readme_work() {
 
 #[test]
 fn three_servers_on_one_machine_form_a_datacenter_as_the_page_on_servers_says() {
-    let blocks = shell_blocks(include_str!("../../docs/servers.md"));
+    let blocks = shell_blocks(include_str!("../../docs/guides/servers.md"));
     let [block] = &blocks[..] else { panic!("the page has one block that runs on one machine: {blocks:?}") };
     // Each run of the tests has loopback addresses of its own.
     let [high, low] = [std::process::id() / 250 % 250, std::process::id() % 250].map(|part| part + 2);

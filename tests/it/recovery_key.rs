@@ -1,4 +1,4 @@
-//! Every server is lost, and with the recovery key the root comes back, as docs/recovery.md has it.
+//! Every server is lost, and with the recovery key the root comes back, as docs/operations/recovery.md has it.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The requirements of the SPIFFE standards that need the real binary and real TLS. `docs/spiffe.md` lists them.
+//! The requirements of the SPIFFE standards that need the real binary and real TLS. `docs/reference/spiffe.md` lists them.
 
 mod partner;
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-/// The page from which a reader must find every other.
+/// Every other page must be linked from this page or from [`INDEX`].
 const START: &str = "README.md";
+const INDEX: &str = "docs/README.md";
 
-/// Links of these pages that lead nowhere, and pages that the README does not link. `paths`: every file of the project.
+/// Returns broken links, and pages that the index does not link. `paths` lists every file of the project.
 pub(crate) fn violations(pages: &[(String, String)], paths: &[String]) -> Vec<String> {
     let mut violations = Vec::new();
     let mut found = BTreeSet::from([START.to_owned()]);
@@ -21,13 +22,13 @@ pub(crate) fn violations(pages: &[(String, String)], paths: &[String]) -> Vec<St
             if anchor.is_some_and(|anchor| !anchors(linked).contains(anchor)) {
                 violations.push(format!("{page}: `{link}` names a heading that {target} does not have"));
             }
-            if page == START {
+            if page == START || page == INDEX {
                 found.insert(target);
             }
         }
     }
     let lost = pages.iter().filter(|(page, _)| !found.contains(page));
-    violations.extend(lost.map(|(page, _)| format!("{page}: {START} does not link it")));
+    violations.extend(lost.map(|(page, _)| format!("{page}: {INDEX} does not link it")));
     violations
 }
 

@@ -121,7 +121,7 @@ pub enum DataDirectoryError {
     },
     /// The identity is there, a part that belongs to it is not.
     #[error(
-        "the data directory {path} belongs to server {name} (node id {node}) but its {part} is gone: if `carrack status` on another server shows a leader, run `carrack members remove {name}` there, and once that has said that it is removed join again with an empty directory, which gives this server a new node id; if none does, keep this directory and start the servers that are off; only if half of the servers or more are lost for good, this one included, follow docs/recovery.md",
+        "the data directory {path} belongs to server {name} (node id {node}) but its {part} is gone: if `carrack status` on another server shows a leader, run `carrack members remove {name}` there, and once that has said that it is removed join again with an empty directory, which gives this server a new node id; if none does, keep this directory and start the servers that are off; only if half of the servers or more are lost for good, this one included, follow docs/operations/recovery.md",
         path = path.display()
     )]
     PartMissing {

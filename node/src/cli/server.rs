@@ -48,7 +48,7 @@ pub struct ServerArgs {
         hide_env_values = true
     )]
     pub join_primary: Option<String>,
-    /// Every server of the datacenter was restored from a copy of its data directory. Give this flag to each of them, once (docs/recovery.md)
+    /// Every server of the datacenter was restored from a copy of its data directory. Give this flag to each of them, once (docs/operations/recovery.md)
     #[arg(long, conflicts_with_all = ["bootstrap", "join"])]
     pub all_restored: bool,
     /// The configuration.

@@ -1,4 +1,4 @@
-//! `docs/consul-api.md`: the routes of Consul's that are here, and the parts of its API that are not.
+//! `docs/reference/consul-api.md`: the routes of Consul's that are here, and the parts of its API that are not.
 
 use std::fmt::Write as _;
 
@@ -33,5 +33,5 @@ fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
     for (beginning, what) in NOT_HERE {
         writeln!(missing, "| {} | {} |", code(beginning), prose(what)).unwrap();
     }
-    expect_tables("consul-api.md", &[("routes", here), ("missing", missing)]);
+    expect_tables("reference/consul-api.md", &[("routes", here), ("missing", missing)]);
 }

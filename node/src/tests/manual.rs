@@ -26,7 +26,7 @@ fn the_page_on_commands_says_what_the_command_line_takes() {
     }
     let mut commands = String::from("| command | what it does | further flags |\n|---|---|---|\n");
     add_commands(&mut root, &mut commands);
-    expect_tables("commands.md", &[("flags", flags), ("commands", commands)]);
+    expect_tables("reference/commands.md", &[("flags", flags), ("commands", commands)]);
 }
 
 fn add_commands(command: &mut Command, table: &mut String) {
@@ -60,7 +60,7 @@ fn flag(argument: &Arg) -> String {
 
 #[test]
 fn the_page_on_configuration_has_every_setting() {
-    expect_tables("configuration.md", &[("server", settings(&SERVER)), ("agent", settings(&AGENT))]);
+    expect_tables("reference/configuration.md", &[("server", settings(&SERVER)), ("agent", settings(&AGENT))]);
 }
 
 fn settings(schema: &Schema) -> String {

@@ -1,4 +1,4 @@
-//! Each route times each right: what the table says holds, and `docs/rights.md` is printed from it.
+//! Each route times each right: what the table says holds, and `docs/reference/permissions.md` is printed from it.
 
 use std::fmt::Write as _;
 
@@ -86,7 +86,7 @@ fn the_page_on_rights_says_what_the_table_says() {
     let mut page = String::from(
         "# Rights\n\nWhat a token must be allowed to do for each route of a server. `UPDATE_EXPECT=1` and the test of this name write the page.\n\n\
          `operator:write` is the CA itself: whoever has it can let a server join, which can open the root's key.\n\n\
-         The last column says how the route treats a [namespace](namespaces.md#which-requests-take-a-namespace).\n\n\
+         The last column says how the route treats a [namespace](../guides/namespaces.md#which-requests-take-a-namespace).\n\n\
          | route | permission | resource | namespace |\n|---|---|---|---|\n",
     );
     for route in ROUTES {
@@ -119,5 +119,5 @@ fn the_page_on_rights_says_what_the_table_says() {
         };
         writeln!(page, "| `{} {}` | {rights} | {on} | {namespace} |", route.method, route.path).unwrap();
     }
-    expect_test::expect_file!["../../../docs/rights.md"].assert_eq(&page);
+    expect_test::expect_file!["../../../docs/reference/permissions.md"].assert_eq(&page);
 }

@@ -1,4 +1,4 @@
-//! The holes of others (`docs/advisories.md`) that concern this edge, each asked for.
+//! The holes of others (`docs/reference/advisories.md`) that concern this edge, each asked for.
 
 use carrack_api::http::{
     request::{

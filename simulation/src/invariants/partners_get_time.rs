@@ -1,5 +1,5 @@
 //! While partners poll the trust bundle, a new root is published for three refresh intervals before it is activated.
-//! Source: docs/rotation.md, "Federated trust domains", which also lists the exempt rotations.
+//! Source: docs/operations/rotation.md, "Federated trust domains", which also lists the exempt rotations.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! From feature level 3, a root that was revoked or tainted is never prepared or activated again, whatever its provider offers.
-//! Source: docs/rotation.md, "Banned root keys".
+//! Source: docs/operations/rotation.md, "Banned root keys".
 
 use std::collections::BTreeSet;
 

@@ -204,7 +204,7 @@ pub enum PeerRefusal {
     /// The certificate does not chain to the server CA of the datacenter that it names, or is not for this use.
     #[error(
         "the peer says that it is a server of datacenter {datacenter}, but its certificate does not verify against that datacenter's server CA: {reason}; \
-         if its server CA was replaced after it expired, the datacenters must be federated again (docs/servers.md)"
+         if its server CA was replaced after it expired, the datacenters must be federated again (docs/guides/servers.md)"
     )]
     ChainElsewhere {
         /// The datacenter that it names.

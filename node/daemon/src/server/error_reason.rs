@@ -11,7 +11,7 @@ use carrack_authority::stable_text::{
 /// The HTTP header and gRPC metadata key that carries an [`ErrorReason`].
 pub const ERROR_REASON: &str = "x-carrack-error-reason";
 
-/// The specific cause of an error response. docs/consul-api.md describes each one.
+/// The specific cause of an error response. docs/reference/consul-api.md describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorReason {
     AuthMethodNotFound,

@@ -45,7 +45,7 @@ pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Outpu
     output.line(&format!("{directory}/{CERTIFICATE} is the root {}.", visible(&sealed.id)))?;
     output.line(&format!("{directory}/{KEY} is its key, sealed to {}.", visible(&sealed.recipient)))?;
     output.line(
-        "Keep both where no server is, apart from the recovery key, and write them anew after each rotation. docs/recovery.md says how they \
+        "Keep both where no server is, apart from the recovery key, and write them anew after each rotation. docs/operations/recovery.md says how they \
          bring the root back.",
     )
 }

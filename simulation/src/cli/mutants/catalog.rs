@@ -129,7 +129,7 @@ pub(crate) fn table(mutants: &[Mutant]) -> String {
     format!(
         "# Mutants
 
-Each of these {} files describes a deliberate bug that the simulator must catch; see [the manual](../../docs/simulation.md#mutants).
+Each of these {} files describes a deliberate bug that the simulator must catch; see [the manual](../../docs/internals/simulation.md#mutants).
 `cargo simulate mutants --update` generates this table. The seed is one that catches the mutant. It does not say how many seeds do.
 
 | mutant | bug | violated invariant | seed |

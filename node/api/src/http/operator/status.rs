@@ -141,7 +141,7 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
     (!granted.is_empty()).then(|| {
         format!(
             "the anonymous token has {}, so requests without a token have that permission; inspect it with `carrack acl token read \
-             {accessor}` and remove its policies and roles. If no operator granted this, treat the CA as compromised (see docs/advisories.md)",
+             {accessor}` and remove its policies and roles. If no operator granted this, treat the CA as compromised (see docs/reference/advisories.md)",
             granted.join(" and ")
         )
     })

@@ -170,5 +170,5 @@ fn the_page_on_metrics_has_every_metric() {
         ("server", table(&server, &agent, false)),
         ("agent", table(&agent, &server, false)),
     ];
-    expect_tables("metrics.md", &tables);
+    expect_tables("reference/metrics.md", &tables);
 }
