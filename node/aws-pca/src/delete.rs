@@ -1,4 +1,4 @@
-//! `DeleteOnExit`: a CA that nobody needs costs money each month.
+//! Deletes a CA for the `DeleteOnExit` setting. AWS charges a monthly fee even for an unused CA.
 
 use aws_sdk_acmpca::types::CertificateAuthorityStatus;
 
@@ -8,11 +8,12 @@ use crate::{
     private_ca::status_of,
 };
 
-/// For how many days AWS can restore the CA: the fewest that it takes.
+/// Number of days during which AWS can restore a deleted CA. This is the minimum that AWS accepts.
 const RESTORABLE_DAYS: i32 = 7;
 
 impl PrivateCa {
-    /// Disables a CA and deletes it. AWS restores it on request for seven days. One that is deleted already stays so.
+    /// Disables and deletes a CA. AWS can restore it on request for seven days. Does nothing if the CA is already
+    /// deleted.
     pub async fn delete(&self, arn: &str) -> Result<(), AwsError> {
         match status_of(&self.describe(arn).await?, arn)? {
             CertificateAuthorityStatus::Deleted => return Ok(()),

@@ -1,118 +1,113 @@
-//! Why AWS did not do it: what it was asked, for which CA, what it said, and what to do next. No credential is ever in it.
+//! Errors from AWS Private CA. Each names the operation, the CA, the reason that AWS gave and the next step. Errors
+//! never contain credentials.
 
 use std::{error::Error, time::Duration};
 
 use aws_sdk_acmpca::error::{ProvideErrorMetadata, SdkError};
 
-/// The most characters of AWS' message that are repeated.
+/// Maximum number of characters of an AWS error message to quote.
 const MESSAGE_CHARACTERS_MAX: usize = 400;
 
-/// AWS did not do what it was asked.
+/// An error from an AWS Private CA operation.
 #[derive(Debug, thiserror::Error)]
 pub enum AwsError {
-    /// Nobody gives this server credentials.
+    /// No AWS credentials were found.
     #[error(
-        "AWS gives this server no credentials: {reason}; attach an IAM role to its machine or pod, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, where it is started"
+        "no AWS credentials found for this server: {reason}; attach an IAM role to its machine or pod, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, in its environment"
     )]
     NoCredentials {
-        /// What was tried.
+        /// The credential sources that were tried.
         reason: String,
     },
-    /// No region.
+    /// No AWS region is configured.
     #[error(
-        "the region of AWS Private CA is not known; set it in the CA's configuration, or AWS_REGION where the server is started"
+        "no region is configured for AWS Private CA; set the region in the CA configuration, or set AWS_REGION in the server's environment"
     )]
     NoRegion,
-    /// An endpoint on another machine without TLS.
+    /// The endpoint is remote and does not use TLS.
     #[error(
-        "the endpoint of AWS Private CA must begin with https://: what comes over plain HTTP from another machine could be anybody's"
+        "the AWS Private CA endpoint must begin with https://, because responses from a remote host over plain HTTP can be forged"
     )]
     InsecureEndpoint,
-    /// AWS refused a request.
-    #[error("AWS Private CA refuses {action} for {about}: {code}: {message}; {next}")]
+    /// AWS rejected a request.
+    #[error("AWS Private CA rejected {action} for {about}: {code}: {message}; {next}")]
     Refused {
-        /// The operation, as in AWS' API reference.
+        /// The operation name, as in the AWS API reference.
         action: &'static str,
-        /// The CA: its ARN, or the name of one that is being made.
+        /// The CA's ARN, or its name if it is still being created.
         about: String,
-        /// AWS' code.
+        /// The AWS error code.
         code: String,
-        /// AWS' message, its first line, cut.
+        /// The first line of the AWS error message, truncated.
         message: String,
-        /// What to do.
+        /// Advice for the operator.
         next: String,
     },
-    /// No answer in time, or none that can be read.
+    /// The request failed without a usable response, for example because it timed out.
     #[error(
-        "AWS Private CA does not answer {action} for {about}: {reason}; check that this server reaches its endpoint, and ask again: what AWS has begun is not begun twice"
+        "no usable response from AWS Private CA to {action} for {about}: {reason}; check that this server can reach the endpoint, and retry (a retry does not duplicate work that AWS has started)"
     )]
     NoAnswer {
-        /// The operation.
         action: &'static str,
-        /// The CA.
+        /// The CA's ARN or name.
         about: String,
-        /// What happened.
         reason: String,
     },
-    /// An answer without what it must have.
-    #[error("AWS Private CA answers {action} for {about} without {missing}; check that the endpoint is AWS Private CA")]
+    /// The response lacks a required field.
+    #[error("the response from AWS Private CA to {action} for {about} is missing {missing}; check that the endpoint is AWS Private CA")]
     BadAnswer {
-        /// The operation.
         action: &'static str,
-        /// The CA.
+        /// The CA's ARN or name.
         about: String,
-        /// What there is not.
+        /// A description of the missing field.
         missing: &'static str,
     },
-    /// The CA cannot sign.
-    #[error("the CA {arn} is {status}, it must be ACTIVE to sign; {next}")]
+    /// The CA is not active, so it cannot sign.
+    #[error("the CA {arn} is {status}, but it must be ACTIVE to sign; {next}")]
     NotActive {
-        /// The CA.
         arn: String,
-        /// AWS' word for its state.
+        /// The CA's status, as reported by AWS.
         status: String,
-        /// What to do.
+        /// Advice for the operator.
         next: &'static str,
     },
-    /// A key that is not taken.
+    /// The CA has an unsupported key algorithm.
     #[error(
-        "the CA {arn} has a key {algorithm}; accepted are EC_prime256v1, EC_secp384r1, RSA_2048, RSA_3072 and RSA_4096: name another CA"
+        "the CA {arn} has the unsupported key algorithm {algorithm}; use a CA with EC_prime256v1, EC_secp384r1, RSA_2048, RSA_3072 or RSA_4096"
     )]
     KeyNotAccepted {
-        /// The CA.
         arn: String,
-        /// AWS' word for its key.
+        /// The key algorithm, as reported by AWS.
         algorithm: String,
     },
-    /// AWS has not finished in time.
-    #[error("AWS Private CA has not made {what} of {about} within {} s; ask again: it goes on where it is", .within.as_secs())]
+    /// An asynchronous AWS operation did not finish in time.
+    #[error("AWS Private CA did not finish creating {what} for {about} within {} s; retry to resume the operation", .within.as_secs())]
     NotReady {
-        /// A certificate, or a CA.
+        /// The resource that was being created: a certificate, a key or a CSR.
         what: &'static str,
-        /// The CA.
+        /// The CA's ARN.
         about: String,
-        /// How long it was waited for.
+        /// The timeout that expired.
         within: Duration,
     },
-    /// More CAs than are looked through.
+    /// The account has too many CAs to search.
     #[error(
-        "AWS lists more than {pages_max} pages of CAs, so the CA `{name}` was not found and none was made; delete CAs that nobody needs, or name an existing one"
+        "the CA `{name}` was not found in the first {pages_max} pages of CAs that AWS lists, and no new CA was created; delete unused CAs, or configure an existing one"
     )]
     TooManyCas {
-        /// The name of the CA.
         name: String,
-        /// How many pages were read.
+        /// The number of pages that were searched.
         pages_max: usize,
     },
-    /// A date that AWS cannot take.
-    #[error("a certificate of {about} cannot begin or end before 1970; check this server's clock")]
+    /// A validity date cannot be represented in an AWS request.
+    #[error("a certificate from {about} cannot have a validity date before 1970; check this server's clock")]
     BadDate {
-        /// The CA.
+        /// The CA's ARN.
         about: String,
     },
 }
 
-/// Makes an error of what the SDK says about a request.
+/// Returns a function that converts the SDK error of a request into an [`AwsError`].
 pub(crate) fn failed<E>(action: &'static str, about: &str) -> impl FnOnce(SdkError<E>) -> AwsError
 where
     E: ProvideErrorMetadata + Error + 'static,
@@ -123,21 +118,21 @@ where
             return AwsError::NoAnswer { action, about, reason: causes(&error) };
         };
         if error.as_service_error().is_none() {
-            let reason = format!("the answer, HTTP {status}, cannot be read: {}", causes(&error));
+            let reason = format!("the response with HTTP status {status} cannot be read: {}", causes(&error));
             return AwsError::NoAnswer { action, about, reason };
         }
         let code = error.code().map_or_else(|| format!("HTTP {status}"), str::to_owned);
-        let message = first_line(error.message().unwrap_or("AWS gives no reason"));
+        let message = first_line(error.message().unwrap_or("AWS gave no reason"));
         AwsError::Refused { action, about, next: next_step(&code, action), code, message }
     }
 }
 
-/// Whether AWS says that it is still at it.
+/// Returns whether AWS reports that the operation is still in progress.
 pub(crate) fn is_in_progress<E: ProvideErrorMetadata>(error: &SdkError<E>) -> bool {
     error.code() == Some("RequestInProgressException")
 }
 
-/// An error and its sources. Their `Debug` is never shown: it has headers, and those have credentials.
+/// Formats an error and its sources. Never uses `Debug`, whose output includes headers that contain credentials.
 pub(crate) fn causes(error: &dyn Error) -> String {
     let mut texts = vec![first_line(&error.to_string())];
     let mut source = error.source();
@@ -151,7 +146,8 @@ pub(crate) fn causes(error: &dyn Error) -> String {
     texts.join(": ")
 }
 
-/// The first line, cut: after a bad signature AWS repeats the signed request in further ones, with its session token.
+/// Returns the first line of a message, truncated. After a signature error, AWS echoes the signed request in the later
+/// lines, including its session token.
 fn first_line(message: &str) -> String {
     let line = message.lines().next().unwrap_or_default();
     line.chars().take(MESSAGE_CHARACTERS_MAX).flat_map(char::escape_debug).collect()
@@ -170,16 +166,17 @@ fn next_step(code: &str, action: &str) -> String {
         | "IncompleteSignatureException"
         | "MissingAuthenticationTokenException" => "check this server's AWS credentials and its clock".into(),
         "ThrottlingException" | "Throttling" | "TooManyRequestsException" | "RequestLimitExceeded" => {
-            "it was asked several times: ask again later, or have AWS raise the account's quota".into()
+            "the request was throttled on several attempts; retry later, or ask AWS to raise the account's quota".into()
         }
-        "LimitExceededException" => "delete what nobody needs, or have AWS raise the account's quota".into(),
+        "LimitExceededException" => "delete unused resources, or ask AWS to raise the account's quota".into(),
         "ResourceNotFoundException" | "InvalidArnException" => "check the ARN and the region".into(),
-        // Some regions have no storage for keys of the kind that AWS takes unless told otherwise, and messages name what only we could change.
+        // Some regions do not support the default key storage security standard. The AWS message then names a parameter
+        // that operators cannot set in carrack.
         "InvalidArgsException" if action == "CreateCertificateAuthority" => {
-            "make a root in AWS yourself, and name it in the CA's configuration as ExistingARN".into()
+            "create a root CA in AWS yourself, and set ExistingARN in the CA configuration to its ARN".into()
         }
-        "InvalidStateException" => "check the state of the CA in AWS".into(),
-        _ => "change what the message names, or ask again if it is AWS' own failure".into(),
+        "InvalidStateException" => "check the status of the CA in AWS".into(),
+        _ => "fix the problem that the AWS message describes, or retry if it is an internal AWS error".into(),
     }
 }
 

@@ -1,5 +1,6 @@
-//! The SDK's HTTP client. It honours the proxy variables, except for loopback and for the local credential endpoints: those requests
-//! carry credentials over plain HTTP, and a proxy would resolve the address on its own host.
+//! The HTTP client for the AWS SDK. It honors the proxy environment variables, except for loopback and the local
+//! credential endpoints. Those requests carry credentials over plain HTTP, and a proxy would resolve the address on its
+//! own host.
 
 use std::net::IpAddr;
 
@@ -63,7 +64,7 @@ fn bypasses_proxy(url: &str) -> bool {
         })
 }
 
-/// The host of a URL in lower case, without port and brackets.
+/// Returns the host of a URL in lower case, without port and brackets.
 pub(crate) fn host(url: &str) -> String {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Certificates that a CA in AWS signs. Subject and alternative names are those of the request; all else is the template's.
+//! Issues certificates from a CA in AWS. The subject and SANs come from the CSR, and all other fields from the AWS
+//! template.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,34 +16,35 @@ use crate::{
     private_ca::{expect_pem, without},
 };
 
-/// How long a certificate is waited for after AWS has taken the request: it needs about a second.
+/// Timeout for a certificate to be issued after AWS has accepted the request. Issuance usually takes about a second.
 const ISSUED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How many CAs may follow the one that is certified.
+/// The path length constraint of a subordinate CA certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathLength {
-    /// None: it signs leaves.
+    /// Path length 0, for an issuer that signs only leaves.
     Zero,
-    /// One: it is another root, cross-signed.
+    /// Path length 1, for another root that is being cross-signed.
     One,
 }
 
-/// What a certificate shall be.
+/// The parameters of an `IssueCertificate` request.
 pub(crate) struct Order<'a> {
-    /// The end of the template's ARN.
+    /// The template name, which is the last part of the template's ARN.
     pub(crate) template: &'static str,
-    /// The key of the CA that signs.
+    /// The key algorithm of the signing CA.
     pub(crate) signer: KeyAlgorithm,
     pub(crate) csr_pem: &'a str,
     pub(crate) not_before: Option<SystemTime>,
     pub(crate) not_after: SystemTime,
-    /// With the request it makes the idempotency token.
+    /// A name that is combined with the CSR to derive the idempotency token.
     pub(crate) name: &'a str,
 }
 
 impl PrivateCa {
-    /// Has the CA sign another CA's request. AWS sets the time of signing, less an hour, where `not_before` is none, and refuses a
-    /// `not_after` that is later than the CA's own. Who asks again with the same name and request within five minutes gets the same certificate.
+    /// Signs a subordinate CA's CSR with the CA `arn`. If `not_before` is `None`, AWS uses the signing time minus one
+    /// hour. AWS rejects a `not_after` that is later than the CA's own. Repeating the call with the same name and CSR
+    /// within five minutes returns the same certificate.
     pub async fn sign(
         &self,
         arn: &str,
@@ -94,7 +96,7 @@ impl PrivateCa {
     }
 }
 
-/// Templates lie in the partition of the CA: AWS' own, that of China, that of the US government.
+/// Builds a template's ARN in the same partition as the CA: standard, China or GovCloud.
 fn template_arn(arn: &str, template: &str) -> String {
     let partition = arn.split(':').nth(1).unwrap_or("aws");
     format!("arn:{partition}:acm-pca:::template/{template}")
@@ -108,7 +110,7 @@ fn validity(at: SystemTime, about: &str) -> Result<Validity, AwsError> {
     validity.map_err(|_| bad())
 }
 
-/// An idempotency token, at most 36 characters: the same for the same parts, in the same order.
+/// Derives a deterministic idempotency token from `parts`, whose order matters. AWS allows at most 36 characters.
 pub(crate) fn token(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     for part in parts {

@@ -1,8 +1,9 @@
-//! The keys that AWS makes for a CA and carrack takes. AWS has no Ed25519; its P-521, SM2 and ML-DSA are not taken.
+//! The CA key algorithms that both AWS and carrack support. AWS has no Ed25519, and carrack does not support AWS's
+//! P-521, SM2 and ML-DSA.
 
 use aws_sdk_acmpca::types::{KeyAlgorithm as SdkKeyAlgorithm, SigningAlgorithm};
 
-/// The kind of a CA's key.
+/// The algorithm of a CA's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyAlgorithm {
     /// ECDSA on P-256 with SHA-256.
@@ -18,7 +19,7 @@ pub enum KeyAlgorithm {
 }
 
 impl KeyAlgorithm {
-    /// AWS' name for it, unless it is not taken.
+    /// Converts from the SDK's key algorithm. Returns `None` if carrack does not support it.
     pub(crate) fn from_sdk(algorithm: &SdkKeyAlgorithm) -> Option<Self> {
         match algorithm {
             SdkKeyAlgorithm::EcPrime256v1 => Some(Self::EcP256),
@@ -40,7 +41,7 @@ impl KeyAlgorithm {
         }
     }
 
-    /// How a CA with this key signs: AWS takes only an algorithm of the key's family.
+    /// Returns the signing algorithm for this key. AWS requires an algorithm from the key's family.
     pub(crate) fn signing_algorithm(self) -> SigningAlgorithm {
         match self {
             Self::EcP256 => SigningAlgorithm::Sha256Withecdsa,

@@ -1,5 +1,6 @@
-//! A client of AWS Private CA, for a root whose key AWS keeps: finds or makes the CA, has certificates signed by it, deletes it.
-//! Whom to sign, and what a root must be, is decided by who calls. Empty without the feature `sdk`.
+//! A client for AWS Private CA, used when AWS holds the root key. It finds or creates the CA, issues certificates from
+//! it, and deletes it. The caller decides what to sign and validates the root. The crate is empty without the `sdk`
+//! feature.
 
 #[cfg(feature = "sdk")]
 mod delete;

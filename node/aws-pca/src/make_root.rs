@@ -1,5 +1,5 @@
-//! A new root in AWS: a CA, its request, its own signature on it, the certificate installed. Who calls again after a crash, at whichever
-//! step, finds the CA by its subject and goes on.
+//! Creates a root CA in AWS: create the CA, fetch its CSR, self-sign it, and import the certificate. After a crash at
+//! any step, the next call finds the CA by its subject and resumes.
 
 use std::time::{Duration, SystemTime};
 
@@ -19,18 +19,19 @@ use crate::{
     private_ca::{not_active, status_of, without},
 };
 
-/// How long a CA is waited for after AWS has taken the request.
+/// Timeout for a CA to be created after AWS has accepted the request.
 const CREATED_WITHIN: Duration = Duration::from_secs(60);
-/// How many pages of CAs are looked through; AWS has up to 100 on a page, and an account usually at most 200.
+/// Maximum number of pages to search when listing CAs. A page has up to 100 CAs, and an account usually has at most
+/// 200.
 const PAGES_MAX: usize = 20;
-/// The tag that tells people and IAM policies whose CA it is.
+/// The tag that identifies a CA to operators and IAM policies.
 const NAME_TAG: &str = "carrack:name";
-/// The longest organization in a subject (RFC 5280 appendix A.1).
+/// Maximum length of the organization name in a subject (RFC 5280 appendix A.1).
 const ORGANIZATION_CHARACTERS_MAX: usize = 64;
 
 impl PrivateCa {
-    /// Makes a root of this name in this trust domain, or finishes one that was begun, and gives its ARN. A root that is there and active is
-    /// left as it is.
+    /// Creates the root CA with this name in this trust domain, or finishes a partially created one, and returns its
+    /// ARN. An existing active root is left unchanged.
     pub async fn make_root(
         &self,
         name: &str,
@@ -47,7 +48,8 @@ impl PrivateCa {
             return Ok(arn);
         }
         let Err(error) = self.activate(&arn, name, key, not_after).await else { return Ok(arn) };
-        // Another server may have installed its own certificate before any of the steps.
+        // Activation may have failed because another server imported its own certificate first. In that case the CA is
+        // already active.
         match self.active_key(&arn).await {
             Ok(_) => Ok(arn),
             Err(_) => Err(error),
@@ -59,12 +61,12 @@ impl PrivateCa {
         self.find(name, &common_name(name, trust_domain)).await.map(drop)
     }
 
-    /// The CA whose subject has this common name, unless it is deleted or was never made.
+    /// Returns the ARN of the CA whose subject has this common name, or `None` if there is none or it is deleted.
     pub async fn of_common_name(&self, common_name: &str) -> Result<Option<String>, AwsError> {
         self.find(common_name, common_name).await
     }
 
-    /// The root with this subject, unless it is deleted or was never made.
+    /// Searches the account's CAs for `common_name`, skipping deleted and failed ones. `name` is used only in errors.
     async fn find(&self, name: &str, common_name: &str) -> Result<Option<String>, AwsError> {
         let mut next_page = None;
         for _ in 0..PAGES_MAX {
@@ -109,7 +111,8 @@ impl PrivateCa {
         answer.certificate_authority_arn.ok_or_else(|| without(ACTION, name, "the CA's ARN"))
     }
 
-    /// Waits until the CA is made; false: it has no certificate yet.
+    /// Waits until AWS has created the CA. Returns `true` if the CA is active, and `false` if it has no certificate
+    /// yet.
     async fn is_active_already(&self, arn: &str) -> Result<bool, AwsError> {
         let mut patience = Patience::of(CREATED_WITHIN);
         loop {
@@ -117,11 +120,12 @@ impl PrivateCa {
                 CertificateAuthorityStatus::Active => return Ok(true),
                 CertificateAuthorityStatus::PendingCertificate => return Ok(false),
                 CertificateAuthorityStatus::Creating => {}
-                // Whoever disabled it had a reason, which a new one would go around.
+                // Do not replace a disabled CA with a new one. That would bypass the decision of the person who
+                // disabled it.
                 other => return Err(not_active(arn, other)),
             }
             if !patience.is_left().await {
-                return Err(AwsError::NotReady { what: "the key", about: arn.into(), within: CREATED_WITHIN });
+                return Err(AwsError::NotReady { what: "the CA key", about: arn.into(), within: CREATED_WITHIN });
             }
         }
     }
@@ -132,17 +136,17 @@ impl PrivateCa {
         loop {
             let asked = self.client.get_certificate_authority_csr().certificate_authority_arn(arn);
             match asked.send().await {
-                Ok(answer) => return answer.csr.ok_or_else(|| without(ACTION, arn, "a certificate request")),
+                Ok(answer) => return answer.csr.ok_or_else(|| without(ACTION, arn, "a certificate signing request")),
                 Err(error) if is_in_progress(&error) => {}
                 Err(error) => return Err(failed(ACTION, arn)(error)),
             }
             if !patience.is_left().await {
-                return Err(AwsError::NotReady { what: "the request", about: arn.into(), within: CREATED_WITHIN });
+                return Err(AwsError::NotReady { what: "the certificate signing request", about: arn.into(), within: CREATED_WITHIN });
             }
         }
     }
 
-    /// Has the CA sign its own certificate, and installs that.
+    /// Issues the CA's self-signed certificate and imports it, which activates the CA.
     async fn activate(&self, arn: &str, name: &str, key: KeyAlgorithm, not_after: SystemTime) -> Result<(), AwsError> {
         let csr_pem = self.request_of(arn).await?;
         let template = "RootCACertificate/V1";
@@ -154,7 +158,8 @@ impl PrivateCa {
     }
 }
 
-/// One for each name in each trust domain, and so one for each key: an account may have the roots of several meshes.
+/// Derives the root's common name. It is unique per name and trust domain, and therefore per key, because one account
+/// may hold the roots of several meshes.
 fn common_name(name: &str, trust_domain: &str) -> String {
     format!("carrack root {}", token(&[trust_domain, name]))
 }

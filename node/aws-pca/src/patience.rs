@@ -1,4 +1,5 @@
-//! AWS makes CAs and certificates after it has answered, so they are asked for again: with growing pauses, and not for ever.
+//! Polling with exponential backoff and a deadline. AWS creates CAs and certificates asynchronously, after it has
+//! responded.
 
 use std::time::Duration;
 
@@ -7,19 +8,19 @@ use tokio::time::{Instant, sleep};
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// A wait with an end.
+/// The backoff state and deadline of a polling loop.
 pub(crate) struct Patience {
     ends_at: Instant,
     pause: Duration,
 }
 
 impl Patience {
-    /// Patience that lasts this long.
+    /// Starts a polling loop that times out after `within`.
     pub(crate) fn of(within: Duration) -> Self {
         Self { ends_at: Instant::now() + within, pause: FIRST_PAUSE }
     }
 
-    /// Waits until it is time to ask again; false: there is no more patience.
+    /// Sleeps until the next attempt. Returns `false` without sleeping if that attempt would be after the deadline.
     pub(crate) async fn is_left(&mut self) -> bool {
         if Instant::now() + self.pause > self.ends_at {
             return false;

@@ -1,4 +1,4 @@
-//! The connection to AWS Private CA, and what it says about one CA.
+//! Sets up the AWS Private CA client, and reads the status and certificate of a CA.
 
 use std::{error::Error as _, time::Duration};
 
@@ -16,35 +16,36 @@ use crate::{
     http_client::{ProxySelector, host, is_loopback},
 };
 
-/// How long AWS' variables, profile, container and machine are asked for the region, and then for credentials: a machine outside of AWS
-/// may never answer.
+/// Timeout for discovering the region, and separately the credentials, from the environment, profile, container or
+/// instance metadata. Outside of AWS, the metadata service may never respond.
 const FOUND_WITHIN: Duration = Duration::from_secs(5);
-/// How long one attempt may take, and all attempts of one request with their pauses.
+/// Timeout for one attempt of a request. The next constant limits all attempts together, including backoff.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(4);
 const REQUEST_WITHIN: Duration = Duration::from_secs(12);
-/// How often a request is made that AWS throttles or that fails on the way.
+/// Maximum number of attempts for a request that is throttled or fails in transit.
 const ATTEMPTS_MAX: u32 = 5;
 const FIRST_RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// A client of AWS Private CA, cheap to clone.
+/// A client for AWS Private CA. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct PrivateCa {
     pub(crate) client: Client,
 }
 
-/// A CA's certificate.
+/// The certificate and chain of a CA in AWS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The CA's own, as PEM.
+    /// The CA's own certificate, as PEM.
     pub pem: String,
-    /// Those above it, the nearest first, as PEM; empty for a root.
+    /// The certificates of the parent CAs as PEM, nearest first. Empty for a root.
     pub chain_pem: String,
-    /// The CA's key.
+    /// The algorithm of the CA's key.
     pub key: KeyAlgorithm,
 }
 
 impl PrivateCa {
-    /// Finds region and credentials, as every program for AWS does, and asks AWS Private CA nothing yet.
+    /// Creates a client, resolving the region and credentials through the standard AWS provider chains. Sends no
+    /// request to AWS Private CA.
     pub async fn open(settings: &Settings) -> Result<Self, AwsError> {
         let timeouts = TimeoutConfig::builder()
             .connect_timeout(ATTEMPT_WITHIN)
@@ -70,12 +71,12 @@ impl PrivateCa {
         let without = |reason| AwsError::NoCredentials { reason };
         let provider = config.credentials_provider().ok_or_else(|| without("none are configured".into()))?;
         let found = timeout(FOUND_WITHIN, provider.provide_credentials()).await;
-        let found = found.map_err(|_| without(format!("nothing answered within {} s", FOUND_WITHIN.as_secs())))?;
+        let found = found.map_err(|_| without(format!("no credential provider responded within {} s", FOUND_WITHIN.as_secs())))?;
         found.map_err(|error| without(why_none(&error)))?;
         Ok(Self { client: Client::new(&config) })
     }
 
-    /// The certificate of a CA, which must be active, and those above it.
+    /// Fetches the certificate and chain of a CA, which must be active.
     pub async fn certificate(&self, arn: &str) -> Result<Certificate, AwsError> {
         const ACTION: &str = "GetCertificateAuthorityCertificate";
         let key = self.active_key(arn).await?;
@@ -85,12 +86,12 @@ impl PrivateCa {
         Ok(Certificate { pem, chain_pem: answer.certificate_chain.unwrap_or_default(), key })
     }
 
-    /// Whether the CA is in short-lived certificate mode, in which AWS limits every certificate to seven days.
+    /// Returns whether the CA is in short-lived certificate mode, in which AWS limits every certificate to seven days.
     pub async fn is_short_lived(&self, arn: &str) -> Result<bool, AwsError> {
         Ok(self.describe(arn).await?.usage_mode() == Some(&CertificateAuthorityUsageMode::ShortLivedCertificate))
     }
 
-    /// The key of a CA that can sign.
+    /// Returns the key algorithm of a CA. Fails if the CA is not active.
     pub(crate) async fn active_key(&self, arn: &str) -> Result<KeyAlgorithm, AwsError> {
         let ca = self.describe(arn).await?;
         match status_of(&ca, arn)? {
@@ -106,12 +107,13 @@ impl PrivateCa {
     }
 }
 
-/// Whether the endpoint has TLS, or lies on this machine.
+/// Returns whether the endpoint uses TLS or is on loopback.
 fn is_secure(endpoint: &str) -> bool {
     endpoint.starts_with("https://") || (endpoint.starts_with("http://") && is_loopback(&host(endpoint)))
 }
 
-/// Where there are none, the SDK lists all places where it looked: a heading, then each on a line.
+/// Formats a credentials error on one line. If no credentials were found, the SDK's message is a heading followed by
+/// one line per provider that it tried.
 fn why_none(error: &CredentialsError) -> String {
     match (error, error.source()) {
         (CredentialsError::CredentialsNotLoaded(_), Some(places)) => {
@@ -127,29 +129,29 @@ pub(crate) fn status_of<'a>(
     ca: &'a CertificateAuthority,
     arn: &str,
 ) -> Result<&'a CertificateAuthorityStatus, AwsError> {
-    ca.status().ok_or_else(|| without(DESCRIBE, arn, "the state of the CA"))
+    ca.status().ok_or_else(|| without(DESCRIBE, arn, "the CA's status"))
 }
 
 fn key_of(ca: &CertificateAuthority, arn: &str) -> Result<KeyAlgorithm, AwsError> {
     let algorithm = ca.certificate_authority_configuration().map(|configuration| configuration.key_algorithm());
-    let algorithm = algorithm.ok_or_else(|| without(DESCRIBE, arn, "the kind of the CA's key"))?;
+    let algorithm = algorithm.ok_or_else(|| without(DESCRIBE, arn, "the CA's key algorithm"))?;
     KeyAlgorithm::from_sdk(algorithm)
         .ok_or_else(|| AwsError::KeyNotAccepted { arn: arn.into(), algorithm: algorithm.as_str().into() })
 }
 
-/// An error for a CA that cannot sign, or not yet.
+/// Builds the error for a CA that is not active, with advice that depends on its status.
 pub(crate) fn not_active(arn: &str, status: &CertificateAuthorityStatus) -> AwsError {
     let next = match status {
-        CertificateAuthorityStatus::Creating => "ask again in a minute",
-        CertificateAuthorityStatus::PendingCertificate => "install its certificate in AWS, then ask again",
+        CertificateAuthorityStatus::Creating => "retry in a minute",
+        CertificateAuthorityStatus::PendingCertificate => "install its certificate in AWS, then retry",
         CertificateAuthorityStatus::Disabled => "enable it in AWS, or use another CA",
-        CertificateAuthorityStatus::Deleted => "restore it in AWS while that is possible, or use another CA",
+        CertificateAuthorityStatus::Deleted => "restore it in AWS before the restoration period ends, or use another CA",
         _ => "use another CA",
     };
     AwsError::NotActive { arn: arn.into(), status: status.as_str().into(), next }
 }
 
-/// Text that begins as a certificate does.
+/// Returns `text` if it starts with a PEM certificate header, and fails otherwise.
 pub(crate) fn expect_pem(text: Option<String>, action: &'static str, about: &str) -> Result<String, AwsError> {
     let pem = text.filter(|text| text.trim_start().starts_with("-----BEGIN CERTIFICATE-----"));
     pem.ok_or_else(|| without(action, about, "a certificate"))
@@ -180,7 +182,7 @@ mod tests {
         }
     }
 
-    /// Compiles only if every call can be waited for on any thread, as a server's tasks do.
+    /// Compiles only if every client future is `Send`, which a server's tasks require.
     #[test]
     fn calls_can_move_between_threads() {
         fn expect_send<T: Send>(_: impl FnOnce(&'static PrivateCa) -> T) {}

@@ -1,20 +1,23 @@
-//! What an operator sets for roots in AWS. Credentials are not among it: AWS' own ways of giving them to a server are safer than a configuration.
+//! Operator settings for roots in AWS Private CA. They include no credentials, because the standard AWS credential
+//! sources are safer than storing credentials in the CA configuration.
 
-/// Consul's settings of its `aws-pca` provider.
+/// The settings of Consul's `aws-pca` provider.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// `ExistingARN`: a CA that is there already.
+    /// `ExistingARN`: the ARN of an existing CA to use.
     pub existing_arn: Option<String>,
-    /// The region; without it that of `existing_arn`, then the one that AWS' variables, profile or machine name.
+    /// The AWS region. Defaults to the region in `existing_arn`, then to the one from the environment, profile or
+    /// instance metadata.
     pub region: Option<String>,
-    /// Where the service is, for a VPC endpoint or a test.
+    /// A custom service URL, for a VPC endpoint or a test.
     pub endpoint: Option<String>,
-    /// `DeleteOnExit`: the CA is deleted when another provider takes over. Who calls decides by it.
+    /// `DeleteOnExit`: whether to delete the CA when another provider takes over. The caller acts on this setting.
     pub delete_on_exit: bool,
 }
 
 impl Settings {
-    /// The region that is set, or that of the existing CA: `arn:PARTITION:acm-pca:REGION:ACCOUNT:certificate-authority/ID`.
+    /// Returns the configured region, or else the region in the existing CA's ARN
+    /// (`arn:PARTITION:acm-pca:REGION:ACCOUNT:certificate-authority/ID`).
     pub(crate) fn region(&self) -> Option<String> {
         let of_arn = || self.existing_arn.as_ref()?.split(':').nth(3).map(str::to_owned);
         self.region.clone().or_else(of_arn).filter(|region| !region.is_empty())

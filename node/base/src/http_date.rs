@@ -1,20 +1,20 @@
-//! The `date` of an answer (RFC 9110, section 5.6.7): what a server's clock shows, for whoever has no better one.
+//! Formats and parses the HTTP `date` response header (RFC 9110, section 5.6.7). It gives the server's time to clients
+//! that have no better time source.
 
 use carrack_authority::time::Timestamp;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
-/// The header's name.
 pub const HEADER: &str = "date";
-/// How the date of an e-mail says that it is in UTC, where HTTP has `GMT`.
+/// The UTC offset in an RFC 2822 date. HTTP uses `GMT` instead.
 const UTC_OF_MAILS: &str = "+0000";
 
-/// The text of a date; `None`: there is no such date.
+/// Formats `time` as an HTTP date. Returns `None` if the time is out of range.
 pub fn write(time: Timestamp) -> Option<String> {
     let date = time.to_date_time()?.format(&Rfc2822).ok()?;
     Some(date.replace(UTC_OF_MAILS, "GMT"))
 }
 
-/// The date of a text.
+/// Parses an HTTP date.
 pub fn read(text: &str) -> Option<Timestamp> {
     let seconds = OffsetDateTime::parse(text, &Rfc2822).ok()?.unix_timestamp();
     Some(Timestamp::from_seconds(u64::try_from(seconds).ok()?))

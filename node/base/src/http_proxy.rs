@@ -1,21 +1,23 @@
-//! Selects the HTTP proxy for outgoing requests from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`.
-//! Loopback destinations are never proxied: they may use plain HTTP, and the proxy's loopback is another machine's.
+//! Selects the HTTP proxy for outgoing requests from `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`. Loopback
+//! destinations are never proxied: they may use plain HTTP, and on the proxy a loopback address refers to a different
+//! machine.
 
 use std::net::IpAddr;
 
 use reqwest::{ClientBuilder, Proxy, Url};
 
-/// Applies the proxy variables to a client. The proxy is selected again for each redirect.
+/// Configures an HTTP client from the proxy environment variables. The proxy is selected again for each redirect.
 pub fn with_environment_proxy(builder: ClientBuilder) -> ClientBuilder {
     builder.no_proxy().proxy(Proxy::custom(proxy_for))
 }
 
-/// The proxy for a URL, or `None` for a direct connection.
+/// Returns the proxy for a URL, or `None` for a direct connection.
 pub fn proxy_for(url: &Url) -> Option<String> {
     select_proxy(url, |name| std::env::var(name).ok())
 }
 
-/// Whether the host of a URL is this machine: a loopback or unspecified address, `localhost`, or a name below it (RFC 6761).
+/// Returns whether `host` refers to this machine: a loopback or unspecified address, `localhost`, or a subdomain of
+/// `localhost` (RFC 6761).
 pub fn is_loopback_host(host: &str) -> bool {
     match parse_address(host) {
         Some(address) => address.is_loopback() || address.is_unspecified(),
@@ -38,7 +40,7 @@ fn select_proxy(url: &Url, read_variable: impl Fn(&str) -> Option<String>) -> Op
     Some(if proxy.contains("://") { proxy } else { format!("http://{proxy}") })
 }
 
-/// `entry` is `*`, a domain, an address or a CIDR range.
+/// Returns whether `host` matches a `NO_PROXY` entry, which is `*`, a domain, an IP address or a CIDR range.
 fn matches_exception(host: &str, entry: &str) -> bool {
     if entry == "*" {
         return true;

@@ -1,4 +1,4 @@
-//! The bounded reader for every file that a person or another program supplies.
+//! Size-limited reader for every file that a user or another program supplies.
 //!
 //! It accepts UTF-8 and UTF-16, with or without a byte order mark (BOM), and converts CRLF and CR line endings to LF.
 //! Any file may hold a secret, so buffers are zeroized and errors never quote the contents.
@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 use zeroize::Zeroizing;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
-/// Size of one read. Most tokens, keys and certificates fit into one.
+/// Size of the read buffer. Most tokens, keys and certificates fit into a single read.
 const CHUNK_BYTES: usize = 8 << 10;
 
 /// Reads and decodes a text file of at most `bytes_max` bytes.
@@ -38,7 +38,7 @@ pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>
     read_bytes_from(File::open(path)?, bytes_max)
 }
 
-/// Reads `source` to its end. More than `bytes_max` bytes is an [`ErrorKind::FileTooLarge`] error.
+/// Reads `source` to its end. Fails with [`ErrorKind::FileTooLarge`] if it has more than `bytes_max` bytes.
 pub fn read_bytes_from(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let (mut bytes, mut chunk) = (Zeroizing::new(Vec::new()), Zeroizing::new(vec![0; CHUNK_BYTES]));
     loop {
@@ -67,7 +67,7 @@ fn append(bytes: &mut Zeroizing<Vec<u8>>, chunk: &[u8], bytes_max: usize) -> io:
     Ok(())
 }
 
-/// Decodes text and normalizes its line endings. Binary data is an [`ErrorKind::InvalidData`] error.
+/// Decodes text and normalizes its line endings. Fails with [`ErrorKind::InvalidData`] on binary data.
 pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     // Without a BOM, the zero byte of an initial ASCII character identifies UTF-16 and its byte order.
     let text = match bytes {
@@ -86,7 +86,8 @@ fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<S
     normalize(characters, pairs.len() * 3)
 }
 
-/// `capacity` must hold the whole result, so that the string never reallocates.
+/// Strips byte order marks and converts line endings to LF. `capacity` must hold the whole result, because a
+/// reallocation would leave a copy that is not zeroized.
 fn normalize(characters: impl Iterator<Item = Option<char>>, capacity: usize) -> Option<Zeroizing<String>> {
     let mut text = Zeroizing::new(String::with_capacity(capacity));
     let mut follows_cr = false;

@@ -1,5 +1,5 @@
-//! JSON objects in request bodies, read field by field: case and underscores do not matter (as in Go and HCL), an unknown
-//! field is refused, and no error repeats a value: it may be a secret.
+//! Parses the JSON objects in request bodies field by field. Field names are matched ignoring case and underscores, as
+//! in Go and HCL. Unknown fields are rejected. Errors never quote a value, because it may be a secret.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,14 +17,14 @@ pub enum FieldError {
     /// The JSON is invalid, or a field has the wrong type.
     #[error("{0}")]
     Malformed(String),
-    #[error("{what} has the unknown field `{field}`; known are {known}")]
+    #[error("{what} has the unknown field `{field}`; valid fields are {known}")]
     Unknown { what: &'static str, field: String, known: String },
     /// The field belongs to a Consul feature that carrack does not have.
     #[error("{0}")]
     Unsupported(String),
 }
 
-/// The fields of one object that were not taken yet.
+/// The fields of a JSON object that have not been consumed yet.
 #[derive(Debug)]
 pub struct Fields {
     what: &'static str,
@@ -32,7 +32,7 @@ pub struct Fields {
     known: Vec<&'static str>,
 }
 
-/// The JSON of a body, which may be a file as an editor has saved it.
+/// Parses a request body as JSON. The body may be a file saved by an editor, with a byte order mark or in UTF-16.
 pub fn json(body: &[u8]) -> Result<Value, FieldError> {
     let text = input_file::decode(body).ok();
     serde_json::from_slice(text.as_ref().map_or(body, |text| text.as_bytes())).map_err(|error| {
@@ -42,7 +42,7 @@ pub fn json(body: &[u8]) -> Result<Value, FieldError> {
 }
 
 impl Fields {
-    /// Reads a body. An empty one counts as `{}`, as with Consul.
+    /// Parses a request body. An empty body is treated as `{}`, as in Consul.
     pub fn of_body(what: &'static str, body: &[u8]) -> Result<Self, FieldError> {
         if body.trim_ascii().is_empty() {
             return Self::of_map(what, Map::new());
@@ -51,7 +51,7 @@ impl Fields {
         Self::of_value(what, value)
     }
 
-    /// Reads a value, which must be an object.
+    /// Wraps a JSON value, which must be an object or `null`.
     pub fn of_value(what: &'static str, value: Value) -> Result<Self, FieldError> {
         match value {
             Value::Object(map) => Self::of_map(what, map),
@@ -65,24 +65,24 @@ impl Fields {
         for (name, value) in map {
             if left.insert(normal(&name), (name.clone(), value)).is_some() {
                 let name = Given::new(&name);
-                return Err(FieldError::Malformed(format!("{what} has the field `{name}` twice")));
+                return Err(FieldError::Malformed(format!("{what} has the duplicate field `{name}`")));
             }
         }
         Ok(Self { what, left, known: Vec::new() })
     }
 
-    /// Takes a field; `null` counts as absent.
+    /// Removes and returns a field. `null` is treated as absent.
     pub fn take(&mut self, name: &'static str) -> Option<Value> {
         self.known.push(name);
         self.left.remove(&normal(name)).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
-    /// Whether a field is there that was not taken yet.
+    /// Returns whether the field is present, is not `null`, and has not been consumed yet.
     pub fn has(&self, name: &str) -> bool {
         self.left.get(&normal(name)).is_some_and(|(_, value)| !value.is_null())
     }
 
-    /// Takes a text.
+    /// Consumes a string field.
     pub fn text(&mut self, name: &'static str) -> Result<Option<String>, FieldError> {
         match self.take(name) {
             None => Ok(None),
@@ -91,12 +91,12 @@ impl Fields {
         }
     }
 
-    /// Takes a text; an empty one counts as absent, as Go's clients send it.
+    /// Consumes a string field. An empty string is treated as absent, because Go clients send it for an unset field.
     pub fn some_text(&mut self, name: &'static str) -> Result<Option<String>, FieldError> {
         Ok(self.text(name)?.filter(|text| !text.is_empty()))
     }
 
-    /// Takes yes or no; the words in a string count, as HCL's clients send them.
+    /// Consumes a boolean field. Also accepts the strings `"true"` and `"false"`, which HCL clients send.
     pub fn flag(&mut self, name: &'static str) -> Result<Option<bool>, FieldError> {
         match self.take(name) {
             None => Ok(None),
@@ -107,7 +107,7 @@ impl Fields {
         }
     }
 
-    /// Takes a whole number that is not negative; digits in a string count, as HCL's clients send them.
+    /// Consumes a non-negative integer field. Also accepts a string of digits, which HCL clients send.
     pub fn number(&mut self, name: &'static str) -> Result<Option<u32>, FieldError> {
         let number = match self.take(name) {
             None => return Ok(None),
@@ -115,10 +115,10 @@ impl Fields {
             Some(Value::String(text)) => text.parse().ok(),
             Some(_) => None,
         };
-        number.map(Some).ok_or_else(|| self.wrong(name, "a whole number from 0 to 4294967295"))
+        number.map(Some).ok_or_else(|| self.wrong(name, "an integer from 0 to 4294967295"))
     }
 
-    /// Takes a rate, which may have a fraction: the next whole number, so that a small one is not none.
+    /// Consumes a rate field. A fractional rate is rounded up, so that a small rate does not become zero.
     pub fn rate(&mut self, name: &'static str) -> Result<Option<u32>, FieldError> {
         let rate = match self.take(name) {
             None => return Ok(None),
@@ -129,23 +129,24 @@ impl Fields {
         rate.map(Some).ok_or_else(|| self.wrong(name, "a number from 0 to 4294967295"))
     }
 
-    /// Takes an index of the log; zero counts as absent, as Go's clients send it.
+    /// Consumes a Raft index field. Zero is treated as absent, because Go clients send it for an unset field.
     pub fn index(&mut self, name: &'static str) -> Result<Option<u64>, FieldError> {
         let index = match self.take(name) {
             None => return Ok(None),
             Some(Value::Number(number)) => number.as_u64(),
             Some(_) => None,
         };
-        let index = index.ok_or_else(|| self.wrong(name, "an index as it was read"))?;
+        let index = index.ok_or_else(|| self.wrong(name, "an index returned by an earlier read"))?;
         Ok((index > 0).then_some(index))
     }
 
-    /// Takes a span: text such as `72h`, or Go's nanoseconds. Empty and zero count as absent.
+    /// Consumes a duration field: a string such as `72h`, or a number of nanoseconds as Go encodes it. An empty string
+    /// and zero are treated as absent.
     pub fn span(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
         Ok(self.span_or_zero(name)?.filter(|span| !span.is_zero()))
     }
 
-    /// The same, where zero means something.
+    /// Consumes a duration field for which zero is a meaningful value. An empty string is treated as absent.
     pub fn span_or_zero(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
         let span = match self.take(name) {
             None => return Ok(None),
@@ -154,10 +155,10 @@ impl Fields {
             Some(Value::Number(number)) => number.as_u64().map(Duration::from_nanos),
             Some(_) => None,
         };
-        span.map(Some).ok_or_else(|| self.wrong(name, "a span of time such as 72h or 1h30m"))
+        span.map(Some).ok_or_else(|| self.wrong(name, "a duration such as 72h or 1h30m"))
     }
 
-    /// Takes a list.
+    /// Consumes an array field. Returns an empty list if the field is absent.
     pub fn list(&mut self, name: &'static str) -> Result<Vec<Value>, FieldError> {
         match self.take(name) {
             None => Ok(Vec::new()),
@@ -166,7 +167,7 @@ impl Fields {
         }
     }
 
-    /// Takes a list of texts.
+    /// Consumes a field that is an array of strings.
     pub fn texts(&mut self, name: &'static str) -> Result<Vec<String>, FieldError> {
         let texts = self.list(name)?.into_iter().map(|value| match value {
             Value::String(text) => Some(text),
@@ -175,19 +176,19 @@ impl Fields {
         texts.collect::<Option<_>>().ok_or_else(|| self.wrong(name, "a list of strings"))
     }
 
-    /// Takes a value as it is; null where there is none.
+    /// Consumes a field of any type. Returns `null` if the field is absent.
     pub fn value(&mut self, name: &'static str) -> Value {
         self.take(name).unwrap_or_default()
     }
 
-    /// Drops fields that clients send back as they read them.
+    /// Discards fields that clients echo back from an earlier response.
     pub fn ignore(&mut self, names: &[&'static str]) {
         for name in names {
             self.take(name);
         }
     }
 
-    /// Refuses a field of Consul's that this version does not have, unless it says nothing.
+    /// Rejects a Consul field that carrack does not support, unless its value is empty, `false` or `"default"`.
     pub fn refuse_unless_empty(&mut self, name: &'static str) -> Result<(), FieldError> {
         let says_nothing = match self.take(name) {
             None | Some(Value::Bool(false)) => true,
@@ -196,11 +197,11 @@ impl Fields {
             Some(Value::Object(map)) => map.is_empty(),
             Some(_) => false,
         };
-        let text = || format!("{} has `{name}`, which is not offered here: leave it out", self.what);
+        let text = || format!("{} has the field `{name}`, which carrack does not support; remove it", self.what);
         if says_nothing { Ok(()) } else { Err(FieldError::Unsupported(text())) }
     }
 
-    /// Refuses whatever was not taken.
+    /// Fails if any field has not been consumed, and reports that field as unknown.
     pub fn finish(self) -> Result<(), FieldError> {
         let Some((name, _)) = self.left.into_values().next() else { return Ok(()) };
         let field = Given::new(&name).to_string();
@@ -216,7 +217,7 @@ fn normal(name: &str) -> String {
     name.chars().filter(|character| *character != '_').flat_map(char::to_lowercase).collect()
 }
 
-/// Go's clients and HCL write whole numbers as `256` or `256.0`.
+/// Converts a JSON number to an integer. Go clients and HCL write integers as `256` or `256.0`.
 fn whole(number: &serde_json::Number) -> Option<u32> {
     if let Some(number) = number.as_u64() {
         return u32::try_from(number).ok();

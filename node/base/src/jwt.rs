@@ -8,17 +8,18 @@ pub mod svid;
 pub mod token;
 pub mod verifying_key;
 
-/// The longest JWT-SVID that is read.
+/// Maximum length of a JWT-SVID that is accepted for parsing.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 * 1024;
-/// The most readers of one JWT-SVID.
+/// Maximum number of audiences in one JWT-SVID.
 pub const AUDIENCES_MAX: usize = 16;
-/// The longest name of a reader.
+/// Maximum length of one audience.
 pub const AUDIENCE_BYTES_MAX: usize = 512;
 
 /// The maximum length of an untrusted identifier in a message.
 const PRINTED_CHARACTERS_MAX: usize = 128;
 
-/// Escapes and shortens a public identifier, such as a key ID, for a message. `Given` would hide it, because it looks random.
+/// Escapes and truncates a public identifier, such as a key ID, for use in a message. `Redacted` would hide the
+/// identifier, because it looks like a random secret.
 pub fn printable(text: &str) -> String {
     let start: String = text.chars().take(PRINTED_CHARACTERS_MAX).collect();
     format!("{}{}", start.escape_debug(), if start.len() < text.len() { "..." } else { "" })

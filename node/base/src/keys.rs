@@ -1,5 +1,5 @@
-//! Private keys: made, kept in files, used to sign, sealed. Nothing else in carrack holds the bytes of one, and nothing
-//! here sends them anywhere.
+//! Generates, stores and seals (encrypts) private keys, and signs with them. No other module holds private key bytes,
+//! and this module never transmits them.
 
 pub mod aws_lc;
 pub mod pool;

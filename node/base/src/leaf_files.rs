@@ -1,5 +1,6 @@
-//! Leaves in files that stay fresh, for programs that take their certificate from a file: written whole, and the program is told each time.
-//! The agent and `carrack leaf get --renew` keep them by the same rules; where leaves come from is a port.
+//! Writes a leaf certificate to files and keeps it renewed, for programs that load their certificate from disk. Each
+//! update is atomic and is followed by a reload hook. The agent and `carrack leaf get --renew` share this code, and
+//! each supplies its certificates through a [`LeafFeed`].
 
 mod contents;
 mod directory;
@@ -23,17 +24,17 @@ pub use self::{
     renewal::{KeepError, KeptFiles, LeafFeed},
 };
 
-/// Which leaf is kept where, for whom, and who is told of a new one.
+/// Settings for one service's certificate files: their location, permissions and reload hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FilesSettings {
-    /// The service. The files are named after it.
+    /// The service that the certificate identifies. The files are named after it.
     pub service: Name,
-    /// Where they are.
+    /// The output directory.
     pub directory: PathBuf,
-    /// Who may read them.
+    /// The owner and mode of the files.
     pub access: Access,
-    /// How the program that reads them hears of new ones.
+    /// The reload hook that notifies the consuming program after each update.
     pub telling: Option<Telling>,
-    /// The file with the password of the PKCS#12 file; `None`: there is no such file.
+    /// The file that contains the PKCS#12 password. If `None`, no PKCS#12 file is written.
     pub pkcs12_password_file: Option<PathBuf>,
 }

@@ -1,4 +1,5 @@
-//! What every process of carrack has on its host: settings, the data directory, keys, TLS, sockets, logs and metrics.
+//! Host-level building blocks for every carrack process: configuration, the data directory, keys, TLS, sockets, logging
+//! and metrics.
 
 pub mod config;
 pub mod data_directory;

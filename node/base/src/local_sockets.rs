@@ -1,4 +1,5 @@
-//! The port of sockets within one host: who is at the other end, the kernel says. The simulator has its own.
+//! Abstraction over Unix domain sockets, whose peers are identified by kernel credentials. The simulator has its own
+//! implementation.
 
 use std::{
     fmt, fs, io,
@@ -12,17 +13,17 @@ use tokio::net::{UnixListener, UnixStream, unix::UCred};
 
 use crate::{log, os};
 
-/// Whoever reaches the file may connect: who he is decides what he gets.
+/// Socket file mode. Any user who can reach the file may connect, because authorization is based on the peer's
+/// credentials.
 const FOR_EVERYBODY: u32 = 0o666;
 
-/// A program as the kernel knows it.
+/// The process at the other end of a Unix socket, as identified by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Caller {
-    /// The user that it runs as.
     pub uid: u32,
-    /// The group that it runs as.
     pub gid: u32,
-    /// The file that it runs; empty: whoever asks may not know it.
+    /// The path of the caller's executable. Empty if this process cannot determine it, for example for lack of
+    /// permission.
     pub path: String,
 }
 
@@ -36,26 +37,26 @@ impl Caller {
 
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "user {}, {}", self.uid, if self.path.is_empty() { "program unknown" } else { &self.path })
+        write!(f, "user {}, {}", self.uid, if self.path.is_empty() { "unknown executable" } else { &self.path })
     }
 }
 
-/// Opens sockets of this host, and connects to them.
+/// Listens on and connects to Unix domain sockets.
 pub trait LocalSockets: Send + Sync {
-    /// Opens a socket at this path. What a former process has left there makes room; the socket of one that runs does not.
+    /// Listens at `path`. Replaces a stale socket left by an earlier process, but fails if a running process is
+    /// listening there.
     fn listen(&self, path: &Path) -> io::Result<Box<dyn ListenLocally>>;
 
-    /// Connects to the socket at this path.
     fn connect(&self, path: &Path) -> BoxFuture<'static, io::Result<BoxedStream>>;
 }
 
-/// An opened socket. It is gone when this is dropped.
+/// A listening Unix socket. The socket file is removed on drop.
 pub trait ListenLocally: Send {
-    /// The next connection, and who has made it.
+    /// Accepts the next connection, and returns it with the identity of the connecting process.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedStream, Caller)>>;
 }
 
-/// The machine's Unix sockets.
+/// The production implementation, which uses the operating system's Unix sockets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UnixSockets;
 
@@ -94,7 +95,7 @@ impl ListenLocally for Opened {
                 match stream.peer_cred() {
                     Ok(known) => return Ok((Box::new(stream) as BoxedStream, Caller::of(&known))),
                     Err(error) => {
-                        log::debug!(%error, "a connection to a socket was gone before it was known whose it is");
+                        log::debug!(%error, "a connection to the Unix socket closed before its peer credentials could be read");
                     }
                 }
             }
@@ -105,12 +106,12 @@ impl ListenLocally for Opened {
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        // A file that stays is removed by the next start.
+        // Ignore the error: the next start removes a stale socket file.
         drop(fs::remove_file(&self.path));
     }
 }
 
-/// Removes the socket of a process that has ended. Anything else stays, and the name is refused.
+/// Removes a stale socket file left by a process that has exited. Fails if the path is not a socket or is still in use.
 fn remove_left(path: &Path) -> io::Result<()> {
     let found = match fs::symlink_metadata(path) {
         Ok(found) => found,
@@ -118,10 +119,10 @@ fn remove_left(path: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     if !found.file_type().is_socket() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "there is a file of this name that is no socket"));
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path already exists and is not a socket"));
     }
     match std::os::unix::net::UnixStream::connect(path) {
-        Ok(_) => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process answers there")),
+        Ok(_) => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on this socket")),
         Err(_) => fs::remove_file(path),
     }
 }

@@ -1,5 +1,6 @@
-//! `tracing`'s macros for the crates below `node/`. Operators filter log lines by targets such as `carrack::tls::acceptor`, so a target does not
-//! say which crate has the module.
+//! Wrappers around the `tracing` macros for the crates under `node/`. Operators filter logs by targets such as
+//! `carrack::tls::acceptor`. These targets omit the crate name, so filters keep working when a module moves between
+//! crates.
 
 /// Logs an optional field without `Some(..)`: `field = value.map(log::display)`.
 pub use tracing::field::display;
@@ -8,9 +9,9 @@ pub use tracing::{Level, event};
 
 pub use crate::{log_debug as debug, log_error as error, log_info as info, log_warn as warn};
 
-/// Twice the longest path of a module; a longer one does not compile.
+/// Maximum length of a log target, twice the longest current module path. A longer target is a compile error.
 const TARGET_BYTES_MAX: usize = 128;
-/// How the path of a module begins, and how its target does.
+/// Maps each crate name to the prefix that replaces it in log targets.
 const BEGINNINGS: [(&str, &str); 5] = [
     ("carrack_api", "carrack::api"),
     ("carrack_startup", "carrack::startup"),
@@ -19,14 +20,14 @@ const BEGINNINGS: [(&str, &str); 5] = [
     ("carrack_daemon", "carrack"),
 ];
 
-/// The target of a module's log lines. `tracing` wants it as a constant.
+/// The log target of a module. It is built at compile time, because `tracing` requires a constant.
 pub struct Target {
     bytes: [u8; TARGET_BYTES_MAX],
     length: usize,
 }
 
 impl Target {
-    /// Does not compile in a crate that `BEGINNINGS` lacks.
+    /// Builds the log target for a module path. Fails to compile in a crate that is missing from the prefix table.
     pub const fn of(module: &str) -> Self {
         let mut row = 0;
         loop {
@@ -43,7 +44,7 @@ impl Target {
     pub const fn as_str(&self) -> &str {
         match str::from_utf8(self.bytes.split_at(self.length).0) {
             Ok(text) => text,
-            Err(_) => panic!("a target is made of whole texts"),
+            Err(_) => panic!("a log target is a concatenation of valid UTF-8 strings"),
         }
     }
 

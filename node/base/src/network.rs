@@ -1,4 +1,4 @@
-//! The network port: where connections come from and go to, before TLS. Real servers use TCP, the simulator its own network.
+//! Abstraction over the transport below TLS. Production uses TCP, and the simulator uses a simulated network.
 
 pub mod relay;
 
@@ -10,22 +10,22 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::log::debug;
 
-/// Opens connections and the ports that accept them.
+/// Opens outgoing connections and listeners.
 pub trait Network: Send + Sync {
-    /// Listens on an address of this machine.
+    /// Listens on a local address.
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listen>>>;
 
     /// Connects to `host:port`.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>>;
 }
 
-/// An opened port.
+/// A listening socket.
 pub trait Listen: Send {
-    /// The next connection and the address that it comes from.
+    /// Accepts the next connection, and returns it with the peer's address.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedStream, SocketAddr)>>;
 }
 
-/// The machine's TCP.
+/// The production network, which uses the operating system's TCP stack.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tcp;
 
@@ -56,9 +56,9 @@ impl Listen for TcpListener {
     }
 }
 
-/// Sends small messages at once. Without it, a request waits for the acknowledgement of the one before.
+/// Sets `TCP_NODELAY`. With Nagle's algorithm, a small request would wait for the ACK of the previous one.
 fn lower_latency(stream: &TcpStream) {
     if let Err(error) = stream.set_nodelay(true) {
-        debug!(%error, "the socket option TCP_NODELAY was refused; the connection is only slower");
+        debug!(%error, "cannot set TCP_NODELAY; the connection works, but may have higher latency");
     }
 }

@@ -1,5 +1,6 @@
-//! How many files and connections may be open at once, and who has them. The store and the way to other servers come first, then the ports:
-//! who fills one of them shuts out others there, and nothing else fails for want of a file descriptor.
+//! Divides the process's file descriptor limit among its users. The Raft store and connections to other servers get a
+//! reserve first, and the listeners share the rest. A client that floods one listener therefore blocks only other
+//! clients of that listener, and nothing else runs out of file descriptors.
 
 use std::sync::{
     Arc,
@@ -13,78 +14,79 @@ use crate::{
     os,
 };
 
-/// What is kept from the ports: the store, snapshots, keys and listeners take about 40, connections to the other servers two for each of at
-/// most ten, those to other datacenters one for each of at most 64, and the search for servers that have moved as many again.
+/// Number of file descriptors that listeners cannot use for connections. The store, snapshots, keys and listening
+/// sockets take about 40. Each of up to 10 peer servers takes two, and each of up to 64 remote datacenters takes one.
+/// Rediscovery of servers whose address has changed takes as many again.
 const RESERVED: usize = 256;
-/// The part of all that the reserve takes at most, and another one the port of the other servers.
+/// Divisor that caps the reserve at a quarter of the file descriptor limit. The Raft listener's quota has the same size
+/// as the reserve.
 const RESERVED_PART: usize = 4;
-/// With fewer, a port may have to refuse connections before its own limit is reached: more than all limits of a server together.
+/// Recommended minimum file descriptor limit, which exceeds the sum of all connection limits of a server. With a lower
+/// limit, a listener may reject connections before it reaches its own connection limit.
 const ENOUGH: usize = 131_072;
 
-/// How many files and connections may be open at once.
+/// The maximum number of open file descriptors. `None` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenFiles(Option<usize>);
 
-/// What one port may take: its own part always, and more while the common part has some.
+/// The file descriptor quota of one listener: a guaranteed number, plus any that are free in a shared pool.
 #[derive(Clone, Debug)]
 pub struct Share {
     own: usize,
     common: Arc<AtomicUsize>,
 }
 
-/// What the ports of a server may take.
+/// The file descriptor quotas of a server's listeners.
 pub struct Shares {
-    /// The port of the other servers of this datacenter.
+    /// The quota of the Raft listener, which serves the other servers in this datacenter.
     pub raft: Share,
-    /// Each other port.
+    /// The quota of each other listener.
     pub other: Share,
 }
 
 impl OpenFiles {
-    /// No limit of the system.
     pub const UNLIMITED: Self = Self(None);
 
-    /// Takes as many for this process as the system allows at most: what most systems give at first is fewer than the connections of a busy
-    /// port.
+    /// Raises the soft limit on open files to the hard limit. On most systems the default soft limit is too low for a
+    /// busy listener.
     pub fn raise() {
         let limit @ Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         let highest = os::highest_open_file_limit(limit);
-        // `None` is no limit at all.
+        // `None` means unlimited.
         if current != highest
             && current.is_some()
             && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: highest, maximum })
         {
-            warn!(current, maximum, %error, "the system refused more open files than it gave this process at first");
+            warn!(current, maximum, %error, "cannot raise the soft limit on open files");
         }
         if let Self(Some(most)) = Self::of_process()
             && most < ENOUGH
         {
             info!(
                 most,
-                "the system limits open files and connections, and the ports share what files and other servers leave: for more clients raise \
-                 that limit (LimitNOFILE= of a systemd unit, `ulimit -n` of a shell)"
+                "the open file limit is low and may restrict the number of client connections; to serve more clients, raise it (LimitNOFILE= in a systemd unit, or `ulimit -n` in a shell)"
             );
         }
     }
 
-    /// What this process may have open.
+    /// Returns this process's current soft limit on open files.
     pub fn of_process() -> Self {
         let most = getrlimit(Resource::Nofile).current;
         Self(most.map(|most| usize::try_from(most).unwrap_or(usize::MAX)))
     }
 
-    /// The part of each of several that run in one process.
+    /// Divides the limit evenly among `count` nodes that run in the same process.
     pub fn part_of(self, count: usize) -> Self {
         Self(self.0.map(|most| most / count.max(1)))
     }
 
-    /// What a single port may take.
+    /// Returns the quota for a process that has only one listener.
     pub fn for_one_port(self) -> Share {
         let own = self.0.map_or(usize::MAX, |most| most - reserved(most));
         Share { own, common: Arc::default() }
     }
 
-    /// What the ports of a server may take: the one of the other servers, and `others` beside it.
+    /// Returns the quotas for a server with a Raft listener and `others` additional listeners.
     pub fn for_ports(self, others: usize) -> Shares {
         let Some(most) = self.0 else { return Shares { raft: Share::unlimited(), other: Share::unlimited() } };
         let raft = reserved(most);
@@ -96,18 +98,19 @@ impl OpenFiles {
 }
 
 impl Share {
-    /// As many as come.
     pub fn unlimited() -> Self {
         Self { own: usize::MAX, common: Arc::default() }
     }
 
-    /// Whether a port that has `open` connections may have one more.
+    /// Tries to acquire a descriptor for a listener that has `open` connections. Returns `false` if the quota is
+    /// exhausted.
     pub fn take(&self, open: usize) -> bool {
         let one_less = |left: usize| left.checked_sub(1);
         open < self.own || self.common.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
     }
 
-    /// One of the `open` connections of a port has ended.
+    /// Releases the descriptor of a closed connection. `open` is the listener's connection count, including that
+    /// connection.
     pub fn give_back(&self, open: usize) {
         if open > self.own {
             self.common.fetch_add(1, Ordering::Relaxed);
@@ -136,7 +139,7 @@ mod tests {
         for most in [0, 7, 64, 1024, 4096, 1_000_000] {
             let Shares { raft, other } = OpenFiles(Some(most)).for_ports(5);
             let ports: Vec<Share> = std::iter::once(raft).chain(std::iter::repeat_n(other, 5)).collect();
-            // The first ones come before the others and take what they can.
+            // The first listeners to get connections take as much of the shared pool as they can.
             let open: Vec<usize> = ports.iter().map(|port| (0..).take_while(|open| port.take(*open)).count()).collect();
             let all: usize = open.iter().sum();
             assert_eq!(all, most - reserved(most), "{open:?} of {most}");

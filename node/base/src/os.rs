@@ -15,7 +15,8 @@ mod linux {
         process::{DumpableBehavior, Rlimit, set_dumpable_behavior},
     };
 
-    /// Returns `None` if the process has exited, or if this process lacks the permission to inspect it.
+    /// Returns the path of a process's executable, or `None` if the process has exited or this process lacks the
+    /// permission to inspect it.
     pub(crate) fn executable_path(pid: i32) -> Option<PathBuf> {
         fs::read_link(format!("/proc/{pid}/exe")).ok()
     }
@@ -25,7 +26,7 @@ mod linux {
         set_dumpable_behavior(DumpableBehavior::NotDumpable)
     }
 
-    /// The highest soft limit on open files that the process can set.
+    /// Returns the highest soft limit on open files that the process can set.
     pub(crate) const fn highest_open_file_limit(limit: Rlimit) -> Option<u64> {
         limit.maximum
     }
@@ -40,7 +41,7 @@ mod fallback {
     /// `OPEN_MAX` in macOS's `<sys/syslimits.h>`.
     const OPEN_MAX: u64 = 10_240;
 
-    /// The path is always unknown, so a selector that requires a specific `unix.path` matches no caller.
+    /// Always returns `None`, so a selector that requires a specific `unix.path` matches no caller.
     pub(crate) const fn executable_path(_pid: i32) -> Option<PathBuf> {
         None
     }
@@ -50,7 +51,8 @@ mod fallback {
         Err(Errno::NOSYS)
     }
 
-    /// macOS reports an unlimited hard limit, but can reject an unlimited soft limit.
+    /// Returns the highest usable soft limit on open files. macOS reports an unlimited hard limit, but can reject an
+    /// unlimited soft limit.
     pub(crate) fn highest_open_file_limit(limit: Rlimit) -> Option<u64> {
         limit.maximum.or(limit.current.map(|current| current.max(OPEN_MAX)))
     }

@@ -1,27 +1,27 @@
-//! The clock and the random bytes of a real machine.
+//! Production implementations of the wall clock and the random number source.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use carrack_authority::time::Timestamp;
 use carrack_raft::ports::{Entropy, WallClock};
 
-/// The machine's clock.
+/// The system wall clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MachineClock;
 
 impl WallClock for MachineClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the clock port's adapter")]
+    #[expect(clippy::disallowed_methods, reason = "this is the production implementation of `WallClock`")]
     fn now(&self) -> Timestamp {
         let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         Timestamp::EPOCH.plus(since_epoch)
     }
 }
 
-/// The machine's random bytes.
+/// The system's cryptographically secure random number generator.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MachineEntropy;
 
 impl Entropy for MachineEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        SystemRandom::new().fill(bytes).expect("the operating system gives random bytes, or nothing here is safe");
+        SystemRandom::new().fill(bytes).expect("the operating system must provide random bytes; carrack cannot run securely without them");
     }
 }

@@ -1,5 +1,5 @@
-//! What a running server tells about itself: log lines, metrics, alarms before certificates end. And what it does not
-//! tell: core dumps and debuggers are shut out.
+//! Observability: logs, metrics and certificate expiry alarms. Also contains the process hardening that disables core
+//! dumps and debugger access.
 
 pub mod expiry;
 pub mod exposition;

@@ -1,6 +1,6 @@
-//! The sanitizer for everything that carrack prints: command output, errors and logs.
+//! Sanitizes everything that carrack prints: command output, errors and logs.
 //!
-//! Untrusted text must not start a line, send an escape sequence, reorder characters or hide them.
+//! Untrusted text must not be able to start a new line, send a terminal escape sequence, or reorder or hide characters.
 //! Ordinary non-ASCII text is unchanged, including emoji sequences and scripts that need zero-width joiners.
 
 use std::fmt::Write as _;
@@ -10,13 +10,14 @@ const BLACK_FLAG: char = '\u{1f3f4}';
 /// The longest tag sequence of a flag: a seven-character subdivision code and the terminator.
 const FLAG_TAGS_MAX: usize = 8;
 
-/// Each character of `text`, and whether it is safe to print.
+/// Yields each character of `text` with a flag that says whether it is safe to print.
 fn classify(text: &str) -> impl Iterator<Item = (char, bool)> {
     let (mut may_join, mut tags_left) = (false, 0);
     text.chars().map(move |character| {
         let is_tag = matches!(character, '\u{e0020}'..='\u{e007f}');
         let is_safe = match character {
-            // ZWNJ and ZWJ shape non-Latin scripts and emoji. After ASCII, they only disguise a name.
+            // ZWNJ and ZWJ are needed to shape non-Latin scripts and emoji. After an ASCII character, their only use is
+            // to disguise a name.
             '\u{200c}' | '\u{200d}' => may_join,
             _ if is_tag => tags_left > 0,
             _ => !character.is_control() && !is_invisible(character),
@@ -31,8 +32,8 @@ fn classify(text: &str) -> impl Iterator<Item = (char, bool)> {
     })
 }
 
-/// Line and paragraph separators, bidirectional controls, and other characters that have no glyph.
-/// Variation selectors are not listed, because they only select the glyph of the preceding character.
+/// Returns whether a character is a line or paragraph separator, a bidirectional control, or otherwise has no glyph.
+/// Variation selectors are not included, because they only select the glyph of the preceding character.
 const fn is_invisible(character: char) -> bool {
     matches!(
         character,
@@ -55,7 +56,7 @@ const fn is_invisible(character: char) -> bool {
     )
 }
 
-/// Whether [`single_line`] leaves `text` unchanged.
+/// Returns whether [`single_line`] leaves `text` unchanged.
 pub fn is_printable(text: &str) -> bool {
     classify(text).all(|(_, is_safe)| is_safe)
 }
@@ -84,7 +85,8 @@ pub fn with_continuation_marks(text: &str) -> String {
     multi_line(text.trim_end()).replace('\n', "\n  | ")
 }
 
-/// Like [`with_continuation_marks`], for text that the reader may paste. The indentation is deeper than that of any line of an error report.
+/// Sanitizes a multi-line message that the user may copy and paste. Unlike [`with_continuation_marks`], it only indents
+/// the later lines, deeper than any line of an error report.
 pub fn with_indentation(text: &str) -> String {
     multi_line(text.trim_end()).replace('\n', "\n      ")
 }
@@ -93,7 +95,8 @@ pub fn with_indentation(text: &str) -> String {
 pub fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for (character, is_safe) in classify(json) {
-        // The serializer has escaped C0 controls inside strings, so any that remain are layout.
+        // The serializer has already escaped C0 controls inside strings, so any that remain are white space between
+        // tokens.
         if is_safe || character < ' ' {
             escaped.push(character);
             continue;

@@ -1,8 +1,8 @@
-//! TLS 1.3 between servers and towards clients. Between servers the certificate must name a server of this cluster and
-//! datacenter, or on the WAN port one of another datacenter that is trusted; clients see a server certificate and show
-//! none. Certificates and bundles are swapped under live listeners.
+//! TLS 1.3 between servers and for clients. Servers use mTLS: the peer must be a server of the same cluster and
+//! datacenter or, on the WAN port, of another trusted datacenter. Ordinary clients verify the server and present no
+//! certificate. Certificates and trust bundles are replaced without restarting listeners.
 //!
-//! Architecture Invariant: rustls types do not leave this module; no setting switches verification off.
+//! Architecture Invariant: rustls types do not leave this module, and no setting disables verification.
 
 pub mod acceptor;
 mod agent_key;
@@ -34,9 +34,10 @@ pub mod workload;
 
 use std::time::Duration;
 
-/// How long a TLS handshake may take: Consul's.
+/// Timeout for a TLS handshake. Consul uses the same value.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long connecting to another server may take before its handshake: a lost SYN is sent again after 1 and 3 s.
+/// Timeout for the TCP connection to another server. It allows for the retransmissions of a lost SYN after 1 s and 3 s.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for the Raft port, where the next one is tried at once: a handshake that a busy machine has begun is not given up with it.
+/// Timeout for the TCP connection to a Raft port. It is short because Raft retries immediately. It does not cover the
+/// TLS handshake, so a busy peer still has time to complete that.
 pub const RAFT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,11 +1,11 @@
-//! Bounds the nesting of a TOML text before it is parsed.
+//! Limits the nesting depth of a TOML document before it is parsed.
 //!
-//! The `toml` crate limits brackets and dotted keys to 80 levels each, but not their product. A 12 KB file with a dotted
-//! key in each of 78 nested inline tables overflows an 8 MiB stack.
+//! The `toml` crate limits brackets and dotted keys to 80 levels each, but not their product. A 12 KB file with a
+//! dotted key in each of 78 nested inline tables overflows an 8 MiB stack.
 
 use toml_parser::{Source, lexer::TokenKind};
 
-/// The most levels of brackets and dotted keys in one statement. No setting needs more than four.
+/// Maximum combined depth of brackets and dotted keys in one statement. No setting needs more than four.
 const DEPTH_MAX: usize = 16;
 
 /// A TOML text is nested too deeply to be parsed safely.
@@ -21,7 +21,7 @@ pub fn check(text: &str) -> Result<(), TooDeep> {
     // For each open bracket: the token that closes it, and the depth of its contents.
     let mut open: Vec<(TokenKind, usize)> = Vec::new();
     let mut depth = 0;
-    // Dots since the last separator. Those of a float count too, which is harmless.
+    // The number of dots since the last separator. The dot in a float is counted too, which is harmless.
     let mut dots = 0;
     for token in Source::new(text).lex() {
         match token.kind() {

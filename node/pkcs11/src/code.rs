@@ -1,8 +1,9 @@
-//! The return codes of PKCS#11 as its specification writes them, for people who search for them, and what some of them ask for.
+//! Formats PKCS#11 return codes with their names from the specification, so that operators can search for them. Also
+//! classifies the codes and gives advice for some of them.
 
 use cryptoki::error::{Error, RvError};
 
-/// Names a failed call and its code, as in `C_Sign: CKR_DEVICE_ERROR`.
+/// Formats a failed PKCS#11 call and its return code, as in `C_Sign: CKR_DEVICE_ERROR`.
 pub(crate) fn named(error: &Error) -> String {
     match error {
         Error::Pkcs11(code, function) => format!("C_{function:?}: {}", code_name(*code)),
@@ -28,26 +29,26 @@ fn capitals(name: &str) -> String {
     text
 }
 
-/// What to do about a code that the HSM's owner can do something about.
+/// Returns advice for the HSM's operator on how to resolve an error.
 pub(crate) fn advice(error: &Error) -> &'static str {
     let Error::Pkcs11(code, _) = error else {
-        return "the module may be of a version that is not supported";
+        return "the PKCS#11 module may have a version that is not supported";
     };
     match code {
-        RvError::KeyFunctionNotPermitted => "the key may not sign: set its CKA_SIGN, or make another one",
+        RvError::KeyFunctionNotPermitted => "the key is not permitted to sign: set its CKA_SIGN attribute, or generate another key",
         RvError::UserPinNotInitialized => "the token has no user PIN yet: set one with the HSM's own tools",
         RvError::PinExpired => "the PIN has expired: set a new one with the HSM's own tools",
-        RvError::SessionCount => "the token has no free session: close another program's",
+        RvError::SessionCount => "the token has no free sessions: close a session of another program",
         RvError::TokenWriteProtected => "the token is write-protected",
-        RvError::DeviceMemory => "the token is full",
+        RvError::DeviceMemory => "the token's memory is full",
         RvError::UserNotLoggedIn => {
-            "keys that ask for the PIN before each signature (CKA_ALWAYS_AUTHENTICATE) cannot be used"
+            "keys that require the PIN for each signature (CKA_ALWAYS_AUTHENTICATE) cannot be used"
         }
-        _ => "see whether the HSM works with its own tools, and its log",
+        _ => "test the HSM with its own tools, and check its log",
     }
 }
 
-/// Whether the session, the login or an object's handle ended, so that a new login may help.
+/// Returns whether the session, the login or an object handle is no longer valid, so that logging in again may help.
 pub(crate) fn is_lost(error: &Error) -> bool {
     use RvError as Code;
     let Error::Pkcs11(code, _) = error else { return false };
@@ -58,15 +59,15 @@ pub(crate) fn is_lost(error: &Error) -> bool {
             | Code::UserNotLoggedIn
             | Code::DeviceRemoved
             | Code::TokenNotPresent
-            // Modules of HSMs in the network say so when their connection broke.
+            // Modules for network HSMs return this code when their connection is lost.
             | Code::DeviceError
-            // Handles of private objects end with the login that they were found in.
+            // Handles of private objects become invalid when the login that found them ends.
             | Code::KeyHandleInvalid
             | Code::ObjectHandleInvalid
     )
 }
 
-/// Whether the module itself no longer works, so that a new start of it may help.
+/// Returns whether the PKCS#11 module itself has failed, so that reinitializing it may help.
 pub(crate) fn is_of_module(error: &Error) -> bool {
     matches!(error, Error::Pkcs11(RvError::GeneralError | RvError::CryptokiNotInitialized, _))
 }

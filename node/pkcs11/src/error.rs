@@ -1,4 +1,4 @@
-//! Why an HSM, or a key in it, cannot be used. No error holds a PIN.
+//! Errors from using an HSM or its keys. Errors never contain a PIN.
 
 use std::path::PathBuf;
 
@@ -10,178 +10,145 @@ use carrack_authority::{
 
 use crate::pin::PinDefect;
 
-/// An HSM, or a key in it, cannot be used.
+/// An error from using an HSM or one of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HsmError {
-    /// The module's file is not there or not readable.
+    /// The PKCS#11 module file is missing or unreadable.
     #[error(
         "the PKCS#11 module {} cannot be read: {reason}; install the HSM's software on this server, or correct the path",
         path.display()
     )]
     NoModule {
-        /// The path that was given.
         path: PathBuf,
-        /// What the system said.
         reason: String,
     },
-    /// The file is no shared library, or not one of PKCS#11.
+    /// The file is not a shared library, or does not implement PKCS#11.
     #[error(
-        "{} is no PKCS#11 module for this server: {reason}; name the shared library that the HSM's maker gives for PKCS#11",
+        "{} cannot be loaded as a PKCS#11 module on this server: {reason}; specify the PKCS#11 shared library from the HSM vendor",
         path.display()
     )]
     NotPkcs11 {
-        /// The file.
         path: PathBuf,
-        /// What the loader said.
+        /// The dynamic loader's error message.
         reason: String,
     },
-    /// The module refused to start, or to list its tokens.
-    #[error("the PKCS#11 module {} does not work: {reason}; check its own configuration file and its log", path.display())]
+    /// The module failed to initialize or to list its tokens.
+    #[error("the PKCS#11 module {} failed: {reason}; check the module's configuration file and log", path.display())]
     NotStarted {
-        /// The module.
         path: PathBuf,
-        /// The call and its code.
+        /// The failed PKCS#11 call and its return code.
         reason: String,
     },
     /// No token has this label.
     #[error(
-        "the PKCS#11 module {} has no token with the label `{label}`, but {found}; correct the label, or connect the HSM",
+        "the PKCS#11 module {} has no token with the label `{label}` (available tokens: {found}); correct the label, or connect the HSM",
         path.display()
     )]
     NoToken {
-        /// The module.
         path: PathBuf,
-        /// The label that was given.
         label: String,
-        /// The tokens that there are.
+        /// The labels of the available tokens.
         found: String,
     },
     /// Several tokens have this label.
-    #[error("{tokens} tokens of the PKCS#11 module {} have the label `{label}`; give each a label of its own", path.display())]
+    #[error("{tokens} tokens of the PKCS#11 module {} have the label `{label}`; give each token a unique label", path.display())]
     SeveralTokens {
-        /// The module.
         path: PathBuf,
-        /// Their label.
         label: String,
-        /// How many.
+        /// The number of tokens with this label.
         tokens: usize,
     },
-    /// The PIN cannot be correct, so no login was attempted.
-    #[error("the PIN was not sent to the token `{token}`, because {defect}; correct Pin, PinFile or PinVariable")]
+    /// The PIN is malformed, so no login was attempted.
+    #[error("the PIN was not sent to the HSM token `{token}`, because {defect}; correct Pin, PinFile or PinVariable")]
     MalformedPin {
-        /// The token.
         token: String,
-        /// What is wrong with the PIN.
         defect: PinDefect,
     },
-    /// The token refused the PIN just now.
+    /// The token rejected the PIN.
     #[error(
-        "the token `{token}` refused the PIN; it is not tried again, because tokens lock after a few wrong ones: give the right one"
+        "the HSM token `{token}` rejected the PIN; provide the correct PIN (this one is not retried, because tokens lock after a few failed logins)"
     )]
     WrongPin {
-        /// The token.
         token: String,
     },
-    /// The token refused this PIN before, so that it was not asked again.
+    /// The token rejected this PIN earlier, so no login was attempted.
     #[error(
-        "the token `{token}` refused this PIN before, and was not asked again, because tokens lock after a few wrong ones: give the \
-         right one; if the token's PIN has been set to this one since, restart this process"
+        "the HSM token `{token}` rejected this PIN earlier, and it is not retried because tokens lock after a few failed logins; provide the correct PIN, or restart this process if the token's PIN has since been changed to this one"
     )]
     PinRefusedBefore {
-        /// The token.
         token: String,
     },
-    /// The token locked its PIN.
+    /// The token's user PIN is locked.
     #[error(
-        "the PIN of the token `{token}` is locked after too many wrong ones; its security officer can set a new one"
+        "the PIN of the HSM token `{token}` is locked after too many failed logins; the token's security officer can set a new PIN"
     )]
     PinLocked {
-        /// The token.
         token: String,
     },
-    /// A key pair was to be made under a label that is taken.
-    #[error("the token `{token}` has a key with the label `{label}` already; use that one, or choose another label")]
+    /// A key pair cannot be generated, because its label is already in use.
+    #[error("the HSM token `{token}` already has a key with the label `{label}`; use that key, or choose another label")]
     LabelTaken {
-        /// The token.
         token: String,
-        /// The label.
         label: String,
     },
     /// Several private keys have the label.
-    #[error("{keys} private keys in the token `{token}` have the label `{label}`; give each a label of its own")]
+    #[error("{keys} private keys in the HSM token `{token}` have the label `{label}`; give each key a unique label")]
     SeveralKeys {
-        /// The token.
         token: String,
-        /// Their label.
         label: String,
-        /// How many.
+        /// The number of private keys with this label.
         keys: usize,
     },
-    /// The token has no private key of this public key.
+    /// The token has no private key that matches this public key.
     #[error(
-        "the token `{token}` has no private key that signs for the {kind} key {id}; name the token that has it, or import it with its \
-         public key and one CKA_ID for both"
+        "the HSM token `{token}` has no private key that matches the {kind} public key {id}; configure the token that holds the key, or import the private and public key with the same CKA_ID"
     )]
     NoKey {
-        /// The token.
         token: String,
-        /// The kind of the key.
         kind: KeyKind,
-        /// The key.
         id: KeyId,
     },
-    /// The public key of a private key is not to be found.
+    /// The token has no public key that matches a private key.
     #[error(
-        "the token `{token}` has no public key that belongs to its private key `{label}`; write the public key into it, with the \
-         CKA_ID of the private key"
+        "the HSM token `{token}` has no public key that matches its private key `{label}`; import the public key into the token with the same CKA_ID as the private key"
     )]
     NoPublicKey {
-        /// The token.
         token: String,
         /// The label of the private key.
         label: String,
     },
-    /// A key in the token is of a kind that this CA does not use.
-    #[error("a key in the token `{token}` cannot be used: {reason}")]
+    /// A key in the token has a type that carrack does not support.
+    #[error("a key in the HSM token `{token}` cannot be used: {reason}")]
     KeyNotAccepted {
-        /// The token.
         token: String,
-        /// Why.
         reason: PublicKeyError,
     },
-    /// The token has no mechanism for this kind of key.
+    /// The token supports no PKCS#11 mechanism for this key type.
     #[error(
-        "the token `{token}` cannot {work} {kind} keys: it has none of the mechanisms {mechanisms}; choose another kind of key (there are \
-         {ACCEPTED_KEYS}) or another token"
+        "the HSM token `{token}` cannot {work} {kind} keys: it has none of the mechanisms {mechanisms}; choose another key type ({ACCEPTED_KEYS}) or another token"
     )]
     NoMechanism {
-        /// The token.
         token: String,
-        /// What it should do with the key.
+        /// The unsupported operation, as a verb phrase.
         work: &'static str,
-        /// The kind of the key.
         kind: KeyKind,
-        /// Those that would do.
+        /// The mechanisms that would support the operation.
         mechanisms: String,
     },
-    /// The token signed, but not with what the mechanism should give.
+    /// The token returned a signature with the wrong length for the key type.
     #[error(
-        "the token `{token}` made a signature that is none of a {kind} key; update the HSM's module, or choose another kind of key"
+        "the HSM token `{token}` returned a signature with the wrong length for the key type {kind}; update the HSM's PKCS#11 module, or choose another key type"
     )]
     OddSignature {
-        /// The token.
         token: String,
-        /// The kind of the key.
         kind: KeyKind,
     },
-    /// The token refused something else.
-    #[error("the token `{token}` refused ({reason}); {advice}")]
+    /// Any other failed PKCS#11 call.
+    #[error("a call to the HSM token `{token}` failed ({reason}); {advice}")]
     Refused {
-        /// The token.
         token: String,
-        /// The call and its code.
+        /// The failed PKCS#11 call and its return code.
         reason: String,
-        /// What may help.
         advice: &'static str,
     },
 }

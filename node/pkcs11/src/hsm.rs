@@ -1,4 +1,4 @@
-//! An HSM's token, logged in: finds key pairs in it, and makes them.
+//! Finds and generates key pairs in a logged-in HSM token.
 
 use std::{fmt, sync::Arc};
 
@@ -21,26 +21,29 @@ use crate::{
     token::{Failure, Login, Opened},
 };
 
-/// A token of an HSM, logged in until the last clone and the last key of it are dropped. Its calls may block.
+/// A logged-in HSM token. The login lasts until the last clone and the last of its keys are dropped. All calls may
+/// block.
 ///
-/// If the session ends (the token was pulled out, the HSM restarted), it is opened and logged in anew once, and the call is repeated.
+/// If the session is lost, for example because the token was removed or the HSM restarted, a call logs in again and
+/// retries once.
 #[derive(Clone)]
 pub struct Hsm {
     login: Arc<Login>,
 }
 
 impl Hsm {
-    /// Loads the module, finds the token by its label, and logs in. Whoever opens a token twice shares one login.
+    /// Loads the PKCS#11 module, finds the token by its label, and logs in. Opening the same token twice shares one
+    /// login.
     ///
-    /// A PIN that the token refused is not tried again in this process, because tokens lock after a few wrong ones.
+    /// A PIN that the token rejected is not tried again in this process, because tokens lock after a few failed logins.
     pub fn open(place: &Place) -> Result<Self, HsmError> {
         let login = Module::load(&place.module)?.token(&place.token)?.log_in(&place.pin)?;
         Ok(Self { login: Arc::new(login) })
     }
 
-    /// The key pair whose private half has this CKA_LABEL. Several private keys with one label are an error.
+    /// Finds the key pair whose private key has this CKA_LABEL. Fails if several private keys have the label.
     ///
-    /// The key signs once here, which proves that the public key found beside it is its own.
+    /// Signs a test message to prove that the public key that was found matches the private key.
     pub fn find(&self, label: &str) -> Result<Option<HsmKey>, HsmError> {
         self.login.work(|opened| {
             let Some(private) = search::labelled(opened, label)? else { return Ok(None) };
@@ -50,9 +53,11 @@ impl Hsm {
         })
     }
 
-    /// Makes a key pair in the token: persistent, sensitive, not extractable, for signatures only. Its CKA_ID is the public key's id.
+    /// Generates a key pair in the token. The key is persistent, sensitive, not extractable, and for signing only. Its
+    /// CKA_ID is the public key's ID.
     ///
-    /// A label that a key has is refused. Two processes that make one at the same moment can both succeed, and [`Self::find`] then says so.
+    /// Fails if a key already has this label. Two processes that generate a key at the same time can both succeed, and
+    /// [`Self::find`] then reports the duplicate.
     pub fn make(&self, label: &str, kind: KeyKind) -> Result<HsmKey, HsmError> {
         let public = self.login.work(|opened| {
             refuse_taken(opened, label)?;
@@ -64,7 +69,8 @@ impl Hsm {
                 );
             }
             let session = self.login.writing(opened.slot)?;
-            // The id follows from the key, which does not exist yet. Until then the label, which is the pair's alone, stands there.
+            // The ID is derived from the public key, which does not exist yet. Use the pair's unique label as a
+            // temporary CKA_ID.
             let (public, private) = session.generate_key_pair(
                 &mechanism,
                 &template::public(kind, label, label.as_bytes()),
@@ -80,9 +86,10 @@ impl Hsm {
         self.of(&public)
     }
 
-    /// Finds the matching private key, even if another tool generated it. Searches by CKA_ID, then by the public key.
+    /// Finds the private key that matches a public key, even if another tool generated it. Searches by CKA_ID, then by
+    /// the public key.
     ///
-    /// The key signs once here, which proves that it is the one.
+    /// Signs a test message to prove that the keys match.
     pub fn of(&self, key: &PublicKey) -> Result<HsmKey, HsmError> {
         self.login.work(|opened| {
             let private = search::expected(opened, key)?;
@@ -102,12 +109,13 @@ fn refuse_taken(opened: &Opened, label: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives both halves the key's id as CKA_ID. Some tokens allow no change: the pair is found by the key itself there.
+/// Sets the CKA_ID of the private and the public key to the key ID. Some tokens do not allow this change; on those, the
+/// pair is later found by its public key.
 fn name(session: &Session, opened: &Opened, key: &PublicKey, halves: [ObjectHandle; 2]) {
     for half in halves {
         if let Err(error) = session.update_attributes(half, &[Attribute::Id(key.id.0.into())]) {
             let reason = code::named(&error);
-            tracing::warn!(token = opened.token, key = %key.id, reason, "the token keeps its first CKA_ID for a new key");
+            tracing::warn!(token = opened.token, key = %key.id, reason, "cannot update the CKA_ID of a new key; the key keeps its initial CKA_ID");
             return;
         }
     }

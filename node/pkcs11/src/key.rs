@@ -1,4 +1,4 @@
-//! A private key in an HSM, which signs there.
+//! A signer whose private key stays in an HSM.
 
 use std::{
     fmt,
@@ -14,14 +14,15 @@ use crate::{
     token::{Failure, Login, Opened},
 };
 
-/// A private key in an HSM. Signing may block, and several threads may sign: the token does one after the other.
+/// A private key in an HSM. Signing may block. Several threads may sign concurrently, but their calls to the token are
+/// serialized.
 pub struct HsmKey {
     login: Arc<Login>,
     public: PublicKey,
     found: Mutex<Found>,
 }
 
-/// The private key's handle, which counts for one session.
+/// A private key's object handle, which is valid only in the session that found it.
 #[derive(Clone, Copy)]
 struct Found {
     session: u64,
@@ -29,7 +30,7 @@ struct Found {
 }
 
 impl HsmKey {
-    /// The key whose private half was found in the session with this number.
+    /// Creates a key from the handle `private`, which was found in the session with the number `session`.
     pub(crate) fn new(login: Arc<Login>, public: PublicKey, session: u64, private: ObjectHandle) -> Self {
         Self { login, public, found: Mutex::new(Found { session, private }) }
     }

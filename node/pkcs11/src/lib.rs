@@ -1,7 +1,7 @@
-//! Private keys in an HSM, over PKCS#11: finds them, makes them, and signs with them. They never leave it.
+//! Finds, generates and signs with private keys in an HSM, over PKCS#11. The keys never leave the HSM.
 //!
-//! Every call may block for as long as the HSM takes, and PKCS#11 cannot interrupt one: call from threads that may block, and limit the wait
-//! there. The calls for one token run one after the other.
+//! Every call may block for as long as the HSM takes, and PKCS#11 has no way to cancel a call. Call from threads that
+//! may block, and apply a timeout there. Calls to one token are serialized.
 
 mod code;
 mod error;

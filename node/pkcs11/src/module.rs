@@ -1,5 +1,6 @@
-//! The modules that this process has loaded. PKCS#11 lets a process start a module once, and a login counts for the whole process: so
-//! whoever opens a token twice shares its login. A module that lost its HSM may find it again only when it is started anew.
+//! The PKCS#11 modules that this process has loaded. PKCS#11 allows one initialization of a module per process, and a
+//! login applies to the whole process, so all users of a token share its login. A module that has lost its HSM may need
+//! to be reinitialized before it can reconnect.
 
 use std::{
     fs,
@@ -19,24 +20,25 @@ use cryptoki::{
 
 use crate::{code, error::HsmError, token::Token};
 
-/// As many as the configuration names. None is unloaded: others may still be inside.
+/// The loaded modules, bounded by the number that the configuration names. Modules are never unloaded, because other
+/// threads may still be calling into them.
 static MODULES: Mutex<Vec<Arc<Module>>> = Mutex::new(Vec::new());
 
-/// How many labels of tokens an error lists.
+/// Maximum number of token labels to list in an error.
 const LISTED_TOKENS_MAX: usize = 16;
 
-/// A loaded module.
+/// A loaded PKCS#11 module.
 pub(crate) struct Module {
     path: PathBuf,
     context: Pkcs11,
-    /// Those that were opened: as many as the HSM has at most.
+    /// The tokens that have been opened, bounded by the number of tokens in the HSM.
     tokens: Mutex<Vec<Arc<Token>>>,
-    /// Whether a call failed as calls do when the module itself no longer works.
+    /// Whether a call has failed with a code that indicates a failure of the module itself.
     is_broken: AtomicBool,
 }
 
 impl Module {
-    /// The module of this file, loaded and started if it was not.
+    /// Returns the module at `path`, loading and initializing it on first use.
     pub(crate) fn load(path: &Path) -> Result<Arc<Self>, HsmError> {
         let missing = |error: std::io::Error| HsmError::NoModule { path: path.into(), reason: error.to_string() };
         let path = fs::canonicalize(path).map_err(missing)?;
@@ -50,7 +52,7 @@ impl Module {
         Ok(module)
     }
 
-    /// The token with this label.
+    /// Returns the token with this label.
     pub(crate) fn token(self: &Arc<Self>, label: &str) -> Result<Arc<Token>, HsmError> {
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = tokens.iter().find(|token| token.label() == label) {
@@ -63,14 +65,15 @@ impl Module {
         Ok(token)
     }
 
-    /// Remembers a failure that only a new start of the module may end.
+    /// Marks the module as broken if `error` is one that may require reinitialization.
     pub(crate) fn saw(&self, error: &Error) {
         if code::is_of_module(error) {
             self.is_broken.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Starts the module anew if it is broken and nobody else has a session. `own`: the token of the caller, who has none.
+    /// Reinitializes the module if it is broken and no other token has an open session. `own` is the caller's token,
+    /// which must have no open session.
     pub(crate) fn mend_for(&self, own: &Token) {
         if self.is_broken.load(Ordering::Relaxed) {
             self.mend(&self.tokens.lock().unwrap_or_else(PoisonError::into_inner), Some(own));
@@ -79,18 +82,19 @@ impl Module {
 
     fn mend(&self, tokens: &[Arc<Token>], own: Option<&Token>) {
         let others = tokens.iter().filter(|token| own.is_none_or(|own| !std::ptr::eq(&***token, own)));
-        // Held until the end: a session that is opened meanwhile would end with the module.
+        // Hold the tokens' locks until the function returns, because finalizing the module would close any session
+        // opened in the meantime.
         let unused: Option<Vec<_>> = others.map(|token| token.unused()).collect();
         if unused.is_none() || !self.is_broken.load(Ordering::Relaxed) {
             return;
         }
         let ended = self.context.clone().finalize();
         let started = initialize(&self.context);
-        tracing::warn!(path = %self.path.display(), finalized = ended.is_ok(), initialized = started.is_ok(), "a PKCS#11 module that no longer worked is started anew");
+        tracing::warn!(path = %self.path.display(), finalized = ended.is_ok(), initialized = started.is_ok(), "reinitializing a PKCS#11 module that stopped working");
         self.is_broken.store(started.is_err(), Ordering::Relaxed);
     }
 
-    /// The slot in which the token with this label is now.
+    /// Returns the slot that currently holds the token with this label.
     pub(crate) fn slot(&self, label: &str) -> Result<Slot, HsmError> {
         let slots = self.context.get_slots_with_token().map_err(|error| {
             self.saw(&error);
@@ -104,7 +108,7 @@ impl Module {
                 Ok(token) => others.push(format!("`{}`", Given::new(token.label()))),
                 Err(error) => {
                     self.saw(&error);
-                    others.push(format!("one that cannot be read ({})", code::named(&error)));
+                    others.push(format!("a token that cannot be read ({})", code::named(&error)));
                 }
             }
         }
@@ -118,7 +122,6 @@ impl Module {
         }
     }
 
-    /// The module itself.
     pub(crate) const fn context(&self) -> &Pkcs11 {
         &self.context
     }
@@ -135,7 +138,7 @@ fn start(path: &Path) -> Result<Pkcs11, HsmError> {
 
 fn initialize(context: &Pkcs11) -> Result<(), Error> {
     match context.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
-        // The same module may be loaded as a copy, or through a module that passes calls on.
+        // The module may already be initialized through a copy of the library or through a proxy module.
         Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => Ok(()),
         answer => answer,
     }
@@ -148,7 +151,7 @@ fn not_started(path: &Path, error: &Error) -> HsmError {
 fn listed(tokens: &[String]) -> String {
     let shown = tokens.iter().take(LISTED_TOKENS_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
     match tokens.len() {
-        0 => "no other token either".into(),
+        0 => "none".into(),
         count if count > LISTED_TOKENS_MAX => format!("{shown} and {} more", count - LISTED_TOKENS_MAX),
         _ => shown,
     }

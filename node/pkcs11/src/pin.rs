@@ -1,6 +1,6 @@
-//! Checks a PIN before it is sent. A token counts every failed login and locks after a few.
+//! Validates a PIN before it is sent to an HSM token. A token counts every failed login and locks after a few.
 
-/// Why a PIN cannot be correct. No variant reveals the PIN or its length.
+/// The reason why a PIN is malformed. No variant reveals the PIN or its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PinDefect {
     /// The PIN is empty.
@@ -12,7 +12,7 @@ pub enum PinDefect {
     /// The PIN contains a control character or a byte order mark.
     #[error("it contains a control character or a byte order mark")]
     ControlCharacter,
-    /// The PIN is outside the token's `ulMinPinLen` and `ulMaxPinLen`.
+    /// The PIN's length is outside the token's range of `ulMinPinLen` to `ulMaxPinLen`.
     #[error("the token accepts only PINs of {min} to {max} bytes")]
     Length {
         /// `ulMinPinLen`

@@ -1,17 +1,17 @@
-//! Where keys lie.
+//! The settings that select an HSM token.
 
 use std::{fmt, path::PathBuf};
 
 use zeroize::Zeroizing;
 
-/// Where keys lie: a PKCS#11 module, a token of it by its label, and its PIN.
+/// The settings for opening an HSM token: the PKCS#11 module, the token's label and its PIN.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The file of the module: the shared library that the HSM's maker gives.
+    /// The path of the PKCS#11 module, a shared library from the HSM vendor.
     pub module: PathBuf,
     /// The label of the token.
     pub token: String,
-    /// The PIN of the token's user, not of its security officer.
+    /// The token's user PIN, not its security officer PIN.
     pub pin: Zeroizing<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Public keys from the attributes of PKCS#11's objects, and back.
+//! Converts between public keys and the attributes of PKCS#11 objects.
 
 use carrack_authority::{
     key::{KeyKind, PublicKey},
@@ -12,7 +12,8 @@ use cryptoki::{
 
 use crate::signature::unsigned;
 
-/// DER of the object identifiers and parameters that begin a SubjectPublicKeyInfo (RFC 3279 section 2.3, RFC 8410 section 3).
+/// The DER object identifiers and parameters that start a SubjectPublicKeyInfo (RFC 3279 section 2.3, RFC 8410 section
+/// 3).
 const RSA_ENCRYPTION: [u8; 13] = [6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1, 5, 0];
 const EC_PUBLIC_KEY: [u8; 9] = [6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
 const ED25519: [u8; 5] = [6, 3, 0x2b, 0x65, 0x70];
@@ -26,7 +27,8 @@ const ATTRIBUTES: [AttributeType; 6] = [
     AttributeType::EcPoint,
 ];
 
-/// The public key that an object of either half tells. `None`: it tells too little, as the private half often does.
+/// Reads the public key from the attributes of a public or private key object. Returns `None` if the object lacks the
+/// necessary attributes, as private key objects often do.
 pub(crate) fn read(
     session: &Session,
     object: ObjectHandle,
@@ -66,7 +68,7 @@ fn octets(attribute: &Attribute) -> Option<&[u8]> {
         | Attribute::EcPoint(octets) => octets,
         _ => return None,
     };
-    // Tokens answer with nothing for what they do not know.
+    // Tokens return an empty value for attributes that they do not have.
     (!octets.is_empty()).then_some(octets)
 }
 
@@ -74,7 +76,8 @@ fn assembled(algorithm: &[&[u8]], key: &[u8]) -> Vec<u8> {
     der::write(0x30, &[&der::write(0x30, algorithm), &der::write(3, &[&[0], key])])
 }
 
-/// The point inside its OCTET STRING, which some tokens leave out. A point's own first octet is the same 4, so the length decides.
+/// Strips the OCTET STRING wrapper from an EC point, if present; some tokens omit it. The tag and an uncompressed point
+/// both start with the octet 4, so the length octet distinguishes them.
 fn unwrapped(point: &[u8]) -> &[u8] {
     match point {
         [4, length, inside @ ..] if usize::from(*length) == inside.len() => inside,
@@ -82,7 +85,7 @@ fn unwrapped(point: &[u8]) -> &[u8] {
     }
 }
 
-/// What to search objects of this key by: one list of attributes for each way in which tokens write them.
+/// Returns the attributes by which to search for this key's objects, one for each encoding that tokens use.
 pub(crate) fn searches(key: &PublicKey) -> Vec<Attribute> {
     let bits = key.subject_public_key();
     match key.kind {
@@ -93,14 +96,14 @@ pub(crate) fn searches(key: &PublicKey) -> Vec<Attribute> {
     }
 }
 
-/// The modulus of an RSAPublicKey (RFC 8017 appendix A.1.1) that was read before: 2048 to 4096 bits, after two headers of four octets and
-/// the zero before its highest bit.
+/// Extracts the modulus from an RSAPublicKey (RFC 8017 appendix A.1.1) that has already been validated. The modulus has
+/// 2048 to 4096 bits, and follows two four-octet headers and a leading zero octet.
 fn modulus(key: &[u8]) -> &[u8] {
     let octets = usize::from(u16::from_be_bytes([key[6], key[7]]));
     &key[9..8 + octets]
 }
 
-/// The type of the objects that hold keys of this kind.
+/// Returns the PKCS#11 key type for this kind of key.
 pub(crate) const fn key_type(kind: KeyKind) -> KeyType {
     match kind {
         KeyKind::EcP256 | KeyKind::EcP384 => KeyType::EC,

@@ -1,4 +1,5 @@
-//! Finds private keys and the public ones that belong to them. The token's attributes only suggest a pair: a signature proves it.
+//! Finds private keys and their matching public keys in an HSM token. Attributes only identify candidate pairs, and a
+//! test signature proves the match.
 
 use carrack_authority::{
     key::{KeyKind, PublicKey},
@@ -17,21 +18,23 @@ use crate::{
     token::{Failure, Opened},
 };
 
-/// How many objects with one label or CKA_ID are looked at.
+/// Maximum number of objects with the same label or CKA_ID to examine.
 const OBJECTS_MAX: usize = 16;
 
-/// How many keys of one class are compared on a token that cannot search by key value. A YubiHSM 2 holds 256 objects.
+/// Maximum number of keys of one class to compare on a token that cannot search by key value. A YubiHSM 2 holds 256
+/// objects.
 const LISTED_KEYS_MAX: usize = 1024;
 
-/// What a key signs to prove its public half. It is the beginning of no X.509 structure.
+/// The test message that is signed to prove that a private key matches a public key. No X.509 structure starts with
+/// these bytes.
 const PROOF: &[u8] = b"carrack: this private key belongs to its public key";
 
-/// The objects with these attributes, at most [`OBJECTS_MAX`].
+/// Returns up to [`OBJECTS_MAX`] objects with these attributes.
 pub(crate) fn objects(session: &Session, wanted: &[Attribute]) -> Result<Vec<ObjectHandle>, Error> {
     session.iter_objects(wanted)?.take(OBJECTS_MAX).collect()
 }
 
-/// The one private key with this label.
+/// Returns the private key with this label. Fails if there are several.
 pub(crate) fn labelled(opened: &Opened, label: &str) -> Result<Option<ObjectHandle>, Failure> {
     let wanted = [Attribute::Class(ObjectClass::PRIVATE_KEY), Attribute::Label(label.into())];
     match objects(&opened.session, &wanted)?.as_slice() {
@@ -45,7 +48,8 @@ pub(crate) fn labelled(opened: &Opened, label: &str) -> Result<Option<ObjectHand
     }
 }
 
-/// The public key of a private one: as its own object tells it, or as a public object with its CKA_ID or its label does.
+/// Finds the public key for a private key. Reads it from the private key object itself, or from a public key object
+/// with the same CKA_ID or label.
 pub(crate) fn public_of(opened: &Opened, private: ObjectHandle) -> Result<Option<PublicKey>, Failure> {
     let session = &opened.session;
     let kind = key_type(session, private)?;
@@ -70,9 +74,10 @@ pub(crate) fn public_of(opened: &Opened, private: ObjectHandle) -> Result<Option
     not_accepted.map_or(Ok(None), |error| Err(error.into()))
 }
 
-/// The private key of a public one. Tries the CKA_ID that carrack assigns, then a search by key value, then a list of all keys.
+/// Finds the private key for a public key. Tries the CKA_ID that carrack assigns, then a search by key value, then a
+/// scan of all keys.
 ///
-/// Only the second step searches by other attributes than class, ID and label, which are all that a YubiHSM supports.
+/// Only the second step searches by attributes other than class, ID and label, which are all that a YubiHSM supports.
 fn private_of(opened: &Opened, key: &PublicKey) -> Result<Option<ObjectHandle>, Failure> {
     let session = &opened.session;
     if let Some(private) = linked_private(opened, key, Attribute::Id(key.id.0.into()))? {
@@ -95,13 +100,14 @@ fn private_of(opened: &Opened, key: &PublicKey) -> Result<Option<ObjectHandle>, 
     Ok(None)
 }
 
-/// The private half of `object`, if `object` holds `key`. A token may ignore a search attribute and return unrelated objects.
+/// Returns the private key that belongs to `object`, if `object` holds `key`. The check is needed because a token may
+/// ignore a search attribute and return unrelated objects.
 fn private_of_object(opened: &Opened, key: &PublicKey, object: ObjectHandle) -> Result<Option<ObjectHandle>, Failure> {
     let session = &opened.session;
     match public::read(session, object) {
         Ok(Some(Ok(found))) if found == *key => {}
         Err(error) if code::is_lost(&error) => return Err(error.into()),
-        // Another application's unreadable key must not hide this one.
+        // Skip unreadable objects, so that another application's key cannot abort the search.
         _ => return Ok(None),
     }
     if session.get_attributes(object, &[AttributeType::Class])? == [Attribute::Class(ObjectClass::PRIVATE_KEY)] {
@@ -115,7 +121,7 @@ fn private_of_object(opened: &Opened, key: &PublicKey, object: ObjectHandle) -> 
     Ok(None)
 }
 
-/// The private key that has this CKA_ID or CKA_LABEL and belongs to `key`.
+/// Finds the private key that has this CKA_ID or CKA_LABEL and matches `key`.
 fn linked_private(opened: &Opened, key: &PublicKey, link: Attribute) -> Result<Option<ObjectHandle>, Failure> {
     let kind = [Attribute::KeyType(public::key_type(key.kind))];
     for private in objects(&opened.session, &[Attribute::Class(ObjectClass::PRIVATE_KEY), link])? {
@@ -130,13 +136,13 @@ fn key_type(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, E
     session.get_attributes(object, &[AttributeType::KeyType])
 }
 
-/// The private key of a public one, which must be there.
+/// Finds the private key for a public key, and fails if there is none.
 pub(crate) fn expected(opened: &Opened, key: &PublicKey) -> Result<ObjectHandle, Failure> {
     let missing = || HsmError::NoKey { token: opened.token.clone(), kind: key.kind, id: key.id };
     Ok(private_of(opened, key)?.ok_or_else(missing)?)
 }
 
-/// What both halves of a pair share: their CKA_ID and their label, where the object has them.
+/// Returns the object's non-empty CKA_ID and CKA_LABEL, which the two objects of a key pair share.
 fn links(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, Error> {
     let mut links = session.get_attributes(object, &[AttributeType::Id, AttributeType::Label])?;
     links.retain(|link| !matches!(link, Attribute::Id(octets) | Attribute::Label(octets) if octets.is_empty()));
@@ -146,13 +152,13 @@ fn links(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, Erro
 fn is_pair(opened: &Opened, private: ObjectHandle, key: &PublicKey) -> Result<bool, Failure> {
     match sign(opened, private, key.kind, PROOF) {
         Ok(signature) => Ok(signature::is_of(key, PROOF, &signature)),
-        // A key of another size.
+        // A signature of the wrong length means that the private key has another size.
         Err(Failure::Known(HsmError::OddSignature { .. })) => Ok(false),
         Err(failure) => Err(failure),
     }
 }
 
-/// Signs with a private key of the token.
+/// Signs `message` with a private key in the token.
 pub(crate) fn sign(opened: &Opened, private: ObjectHandle, kind: KeyKind, message: &[u8]) -> Result<Vec<u8>, Failure> {
     let Some((mechanism, input)) = signature::offered(signature::mechanisms(kind), &opened.mechanisms) else {
         let needed = signature::mechanisms(kind)

@@ -1,4 +1,4 @@
-//! Signatures as X.509 writes them, from what tokens sign and answer.
+//! Selects PKCS#11 signing mechanisms, prepares their input, and converts their output to X.509 signatures.
 
 use aws_lc_rs::{
     digest::{SHA256, SHA384, digest},
@@ -16,21 +16,22 @@ use cryptoki::mechanism::{
     eddsa::{EddsaParams, EddsaSignatureScheme},
 };
 
-/// What a mechanism takes.
+/// The input format of a signing mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Input {
     /// The message, which the token hashes.
     Message,
     /// The digest of the message.
     Digest,
-    /// The digest with the name of its algorithm before it (RFC 8017 section 9.2).
+    /// A DigestInfo structure: the digest prefixed with its algorithm identifier (RFC 8017 section 9.2).
     DigestInfo,
 }
 
-/// The DER of a DigestInfo up to the 32 octets of SHA-256 (RFC 8017 section 9.2, note 1).
+/// The DER prefix of a DigestInfo for a 32-octet SHA-256 digest (RFC 8017 section 9.2, note 1).
 const SHA256_INFO: [u8; 19] = [0x30, 0x31, 0x30, 0x0d, 6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 1, 5, 0, 4, 0x20];
 
-/// The mechanisms that sign with keys of this kind, the one that leaves most to the token first.
+/// Returns the signing mechanisms for this key type in order of preference. Mechanisms that hash inside the token come
+/// first.
 pub(crate) fn mechanisms(kind: KeyKind) -> Vec<(Mechanism<'static>, Input)> {
     match kind {
         KeyKind::EcP256 => vec![(Mechanism::EcdsaSha256, Input::Message), (Mechanism::Ecdsa, Input::Digest)],
@@ -44,7 +45,7 @@ pub(crate) fn mechanisms(kind: KeyKind) -> Vec<(Mechanism<'static>, Input)> {
     }
 }
 
-/// The first of these mechanisms that a token offers.
+/// Returns the first of `mechanisms` that the token supports.
 pub(crate) fn offered(
     mechanisms: Vec<(Mechanism<'static>, Input)>,
     offer: &[MechanismType],
@@ -52,7 +53,7 @@ pub(crate) fn offered(
     mechanisms.into_iter().find(|(mechanism, _)| offer.contains(&mechanism.mechanism_type()))
 }
 
-/// What the token is to sign for this message.
+/// Converts a message to the input that the mechanism expects.
 pub(crate) fn input(kind: KeyKind, input: Input, message: &[u8]) -> Vec<u8> {
     let algorithm = if kind == KeyKind::EcP384 { &SHA384 } else { &SHA256 };
     match input {
@@ -62,7 +63,7 @@ pub(crate) fn input(kind: KeyKind, input: Input, message: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The signature as X.509 writes it. `None`: the token's answer has the wrong length.
+/// Converts the token's raw signature to the X.509 encoding. Returns `None` if it has the wrong length.
 pub(crate) fn encoded(kind: KeyKind, answer: Vec<u8>) -> Option<Vec<u8>> {
     let bytes = match kind {
         KeyKind::EcP256 | KeyKind::Ed25519 => 64,
@@ -83,7 +84,7 @@ pub(crate) fn encoded(kind: KeyKind, answer: Vec<u8>) -> Option<Vec<u8>> {
     }
 }
 
-/// A big-endian number as a DER INTEGER.
+/// Encodes an unsigned big-endian number as a DER INTEGER.
 pub(crate) fn unsigned(octets: &[u8]) -> Vec<u8> {
     let zeros = octets.iter().take_while(|octet| **octet == 0).count();
     let number = &octets[zeros..];
@@ -91,7 +92,7 @@ pub(crate) fn unsigned(octets: &[u8]) -> Vec<u8> {
     der::write(2, &[if has_sign_bit { &[0] } else { &[] }, number])
 }
 
-/// Whether the private key of `key` made this signature.
+/// Returns whether `signature` is a valid signature of `message` for `key`.
 pub(crate) fn is_of(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
     let algorithm: &'static dyn VerificationAlgorithm = match key.kind {
         KeyKind::EcP256 => &ECDSA_P256_SHA256_ASN1,

@@ -1,15 +1,15 @@
-//! What new key pairs are: in the token for good, sensitive, not extractable, and for signatures only.
+//! Attribute templates for new key pairs, which are persistent, sensitive, not extractable, and for signing only.
 
 use carrack_authority::key::KeyKind;
 use cryptoki::{mechanism::Mechanism, object::Attribute};
 
-/// The DER of the curves' names (RFC 5480 section 2.1.1.1).
+/// The DER object identifiers of the named curves (RFC 5480 section 2.1.1.1).
 const P256: [u8; 10] = [6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
 const P384: [u8; 7] = [6, 5, 0x2b, 0x81, 4, 0, 0x22];
-/// The DER of a PrintableString with the name that PKCS#11 3.0 section 2.3.10 gives to Ed25519's curve.
+/// The DER PrintableString with the curve name for Ed25519 from PKCS#11 3.0 section 2.3.10.
 const EDWARDS25519: &[u8] = b"\x13\x0cedwards25519";
 
-/// The mechanism that makes keys of this kind.
+/// Returns the key generation mechanism for this key type.
 pub(crate) const fn mechanism(kind: KeyKind) -> Mechanism<'static> {
     match kind {
         KeyKind::EcP256 | KeyKind::EcP384 => Mechanism::EccKeyPairGen,
@@ -18,7 +18,8 @@ pub(crate) const fn mechanism(kind: KeyKind) -> Mechanism<'static> {
     }
 }
 
-/// The attributes of the public half. CKA_PRIVATE keeps the token's default: AWS CloudHSM accepts only true, and YubiHSM only false.
+/// Returns the attributes of the public key. CKA_PRIVATE keeps the token's default, because AWS CloudHSM accepts only
+/// true and YubiHSM only false.
 pub(crate) fn public(kind: KeyKind, label: &str, id: &[u8]) -> Vec<Attribute> {
     let mut attributes = vec![
         Attribute::Token(true),
@@ -40,7 +41,7 @@ pub(crate) fn public(kind: KeyKind, label: &str, id: &[u8]) -> Vec<Attribute> {
     attributes
 }
 
-/// The attributes of the private half.
+/// Returns the attributes of the private key.
 pub(crate) fn private(label: &str, id: &[u8]) -> Vec<Attribute> {
     vec![
         Attribute::Token(true),

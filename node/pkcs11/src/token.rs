@@ -1,4 +1,5 @@
-//! One token: its session and its login, opened anew once when they end. A PIN that the token refused is not tried again.
+//! Manages the session and login of one HSM token. If the session is lost, a call logs in again and retries once. A PIN
+//! that the token rejected is never retried.
 
 use std::{
     collections::VecDeque,
@@ -22,10 +23,10 @@ use crate::{
     pin::{check_characters, check_length},
 };
 
-/// How many refused PINs are remembered for a token: more than it takes to lock one.
+/// Number of rejected PINs to remember per token. It exceeds the number of failed logins that locks a token.
 const REFUSED_MAX: usize = 16;
 
-/// A token that was opened.
+/// An HSM token that this process has opened.
 pub(crate) struct Token {
     module: Arc<Module>,
     label: String,
@@ -34,33 +35,33 @@ pub(crate) struct Token {
 
 #[derive(Default)]
 struct State {
-    /// How many [`Login`]s there are. With none, the session is closed and the PIN forgotten.
+    /// The number of live [`Login`]s. When it reaches zero, the session is closed and the PIN is erased.
     logins: usize,
     pin: Zeroizing<String>,
-    /// The newest PINs that the token refused, at most [`REFUSED_MAX`].
+    /// The most recent PINs that the token rejected, at most [`REFUSED_MAX`].
     refused: VecDeque<Zeroizing<String>>,
     opened: Option<Opened>,
-    /// How many sessions were opened.
+    /// The number of sessions opened so far.
     sessions: u64,
 }
 
-/// An open session, logged in.
+/// An open, logged-in session with an HSM token.
 pub(crate) struct Opened {
-    /// The token's label, as messages show it.
+    /// The token's label, formatted for messages.
     pub(crate) token: String,
     pub(crate) session: Session,
     pub(crate) slot: Slot,
-    /// The mechanisms of the token.
+    /// The mechanisms that the token supports.
     pub(crate) mechanisms: Vec<MechanismType>,
-    /// Handles of objects count for one session only: this is its number.
+    /// The session's sequence number. Object handles are valid only within one session.
     pub(crate) number: u64,
 }
 
-/// Why work with a session failed.
+/// An error from an operation on an HSM session.
 pub(crate) enum Failure {
-    /// The module refused a call.
+    /// A PKCS#11 call failed.
     Call(Error),
-    /// Something else, said already.
+    /// Any other error, already converted to an [`HsmError`].
     Known(HsmError),
 }
 
@@ -77,12 +78,11 @@ impl From<HsmError> for Failure {
 }
 
 impl Token {
-    /// A token of this module that nobody has logged in to.
+    /// Creates a token of `module` that is not logged in yet.
     pub(crate) fn new(module: Arc<Module>, label: &str) -> Self {
         Self { module, label: label.into(), state: Mutex::default() }
     }
 
-    /// Its label.
     pub(crate) fn label(&self) -> &str {
         &self.label
     }
@@ -91,11 +91,12 @@ impl Token {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Logs in, or shares the login that there is, if it was made with the same PIN.
+    /// Logs in, or shares the existing login if it used the same PIN.
     pub(crate) fn log_in(self: &Arc<Self>, pin: &Zeroizing<String>) -> Result<Login, HsmError> {
         let mut state = self.lock();
         if state.opened.is_none() || state.pin != *pin {
-            // A login with another PIN would hide that this one is wrong. Who has that login enters anew with its PIN.
+            // Open a new session, because reusing a login with another PIN would hide that this PIN is wrong. If it is
+            // wrong, holders of the earlier login log in again with the stored PIN on their next call.
             self.open(&mut state, pin)?;
             state.pin = pin.clone();
         }
@@ -109,7 +110,7 @@ impl Token {
         if state.refused.contains(pin) {
             return Err(HsmError::PinRefusedBefore { token: self.shown() });
         }
-        // Closed before the next one opens: some tokens have room for one only.
+        // Close the old session before opening the next, because some tokens support only one.
         state.opened = None;
         self.module.mend_for(self);
         let slot = self.module.slot(&self.label)?;
@@ -133,7 +134,7 @@ impl Token {
         Ok(state.opened.insert(Opened { token: self.shown(), session, slot, mechanisms, number: state.sessions }))
     }
 
-    /// Its state, held, if nobody has a session or is about to open one.
+    /// Locks the token's state and returns the guard, unless a session is open or is being opened.
     pub(crate) fn unused(&self) -> Option<impl Sized + '_> {
         self.state.try_lock().ok().filter(|state| state.opened.is_none())
     }
@@ -159,7 +160,7 @@ fn refused(token: String, error: &Error) -> HsmError {
     HsmError::Refused { token, reason: code::named(error), advice: code::advice(error) }
 }
 
-/// What a refused login says.
+/// Converts the error of a failed login into an [`HsmError`].
 fn not_entered(token: String, error: &Error) -> HsmError {
     let Error::Pkcs11(code, _) = error else { return refused(token, error) };
     match code {
@@ -172,7 +173,8 @@ fn not_entered(token: String, error: &Error) -> HsmError {
 fn enter(session: &Session, pin: &Zeroizing<String>) -> Result<(), Error> {
     let pin = AuthPin::new(pin.as_str().into());
     match session.login(UserType::User, Some(&pin)) {
-        // The token did not look at the PIN, and a wrong one would be found out at the next start.
+        // The token did not check the PIN, so log out and in again. Otherwise a wrong PIN would go unnoticed until the
+        // next restart.
         Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => {
             session.logout()?;
             session.login(UserType::User, Some(&pin))
@@ -181,13 +183,14 @@ fn enter(session: &Session, pin: &Zeroizing<String>) -> Result<(), Error> {
     }
 }
 
-/// A login to a token, which lasts while somebody has it.
+/// A reference-counted login to an HSM token. The session is closed when the last login is dropped.
 pub(crate) struct Login {
     token: Arc<Token>,
 }
 
 impl Login {
-    /// Works with the token. If its session or login has ended, the work is done once more with a new one; it must bear that.
+    /// Runs `work` with the token's session. If the session or login was lost, logs in again and runs `work` a second
+    /// time, so `work` must be safe to repeat.
     pub(crate) fn work<T>(&self, work: impl Fn(&Opened) -> Result<T, Failure>) -> Result<T, HsmError> {
         let token = &self.token;
         let mut state = token.lock();
@@ -195,7 +198,7 @@ impl Login {
             match work(opened) {
                 Err(Failure::Call(error)) if code::is_lost(&error) => {
                     let reason = code::named(&error);
-                    tracing::warn!(token = token.shown(), reason, "the session with the HSM ended: logging in again");
+                    tracing::warn!(token = token.shown(), reason, "the HSM session was lost; logging in again");
                 }
                 done => return done.map_err(|failure| token.said(failure)),
             }
@@ -204,12 +207,12 @@ impl Login {
         work(token.open(&mut state, &pin)?).map_err(|failure| token.said(failure))
     }
 
-    /// A second session, which may write. The login counts for it too.
+    /// Opens an additional read-write session, which shares the existing login.
     pub(crate) fn writing(&self, slot: Slot) -> Result<Session, Error> {
         self.token.module.context().open_rw_session(slot)
     }
 
-    /// The token's label, as messages show it.
+    /// Returns the token's label, formatted for messages.
     pub(crate) fn shown(&self) -> String {
         self.token.shown()
     }

@@ -1,21 +1,21 @@
-//! Parses expressions.
+//! Recursive-descent parser for filter and selector expressions.
 
 use carrack_authority::redacted::Given;
 use regex::Regex;
 
 use super::{BadExpression, Expression, Node, Selector, Test, escapes, pattern::Budget};
 
-/// The longest expression.
+/// Maximum length of an expression.
 const BYTES_MAX: usize = 8 * 1024;
-/// How deep parentheses and `not` may be nested.
+/// Maximum nesting depth of parentheses and `not`.
 const DEPTH_MAX: usize = 32;
 
-/// Where an expression comes from.
+/// The source of an expression, which determines how strictly it is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// A request.
+    /// An API request.
     New,
-    /// The state. Whatever feature level 2 accepted must still parse.
+    /// The replicated state. Every expression that feature level 2 accepted must still parse.
     Stored,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn parse(text: &str, origin: Origin) -> Result<Expression, BadExpress
     let root = parser.either(0)?;
     match parser.peek() {
         None => Ok(Expression { root, has_changed_meaning: parser.has_changed_meaning }),
-        Some(_) => Err(parser.unexpected("`and`, `or` or the end")),
+        Some(_) => Err(parser.unexpected("`and`, `or` or the end of the expression")),
     }
 }
 
@@ -72,21 +72,21 @@ fn tokens(text: &str) -> Result<Vec<(usize, Token)>, BadExpression> {
                         quoted.extend(['\\', characters[place]]);
                     }
                     Some(character) => quoted.push(*character),
-                    None => return Err(bad("a string begins and does not end")),
+                    None => return Err(bad("unterminated string")),
                 }
             }
             place += 1;
             found.push((begin, Token::Quoted { text: quoted, has_escapes: first == '"' }));
         } else {
             let is_word = |character: &char| character.is_alphanumeric() || "_-/:".contains(*character);
-            // A point stands within numbers, and between the names of a selector.
+            // A dot is part of a number. Elsewhere it separates the field names of a selector.
             let is_number = first.is_ascii_digit() || first == '-';
             let length = characters[place..].iter().take_while(|it| is_word(it) || (is_number && **it == '.')).count();
             if length == 0 {
                 if first == '\'' {
-                    return Err(bad("strings need double quotes or backticks, but a single quote is"));
+                    return Err(bad("strings must use double quotes or backticks; found a single quote"));
                 }
-                return Err(bad(&format!("`{}` is unexpected", first.escape_debug())));
+                return Err(bad(&format!("unexpected character `{}`", first.escape_debug())));
             }
             place += length;
             found.push((begin, Token::Word(characters[begin..place].iter().collect())));
@@ -104,7 +104,7 @@ struct Parser {
     has_changed_meaning: bool,
 }
 
-/// An undecoded value.
+/// A literal value whose escape sequences have not been decoded yet.
 struct Literal {
     text: String,
     has_escapes: bool,
@@ -138,12 +138,12 @@ impl Parser {
         let found = match self.peek() {
             Some(Token::Word(text) | Token::Quoted { text, .. }) => format!("`{}`", Given::new(text)),
             Some(Token::Sign(sign)) => format!("`{sign}`"),
-            None => "the end".into(),
+            None => "the end of the expression".into(),
         };
         BadExpression { what: format!("expected {expected}, found {found}"), place: self.place() }
     }
 
-    /// The position of the next token, counted in characters from 1.
+    /// Returns the 1-based character position of the next token.
     fn place(&self) -> usize {
         self.tokens.get(self.next).map_or(self.end, |(place, _)| *place) + 1
     }
@@ -198,7 +198,7 @@ impl Parser {
             };
         }
         let is_equal = self.takes_sign("==");
-        // Feature level 2 read `== !=` as `!=`.
+        // Feature level 2 parsed `== !=` as `!=`, so stored expressions may still use that form.
         let is_other = (!is_equal || self.origin == Origin::Stored) && self.takes_sign("!=");
         if is_equal || is_other {
             return Ok(Node::Test { selector, test: Test::Is(self.string()?), wants: !is_other });
@@ -214,7 +214,7 @@ impl Parser {
         Ok(Node::Test { selector, test, wants: !is_negated })
     }
 
-    /// A quoted string, a number, or words joined by dots.
+    /// Parses a quoted string, a number, or words joined by dots.
     fn literal(&mut self) -> Option<Literal> {
         let place = self.place();
         let literal = match self.peek()?.clone() {
@@ -279,12 +279,12 @@ impl Parser {
                 self.next += 1;
                 vec![word]
             }
-            // A JSON pointer.
+            // A quoted selector that starts with `/` is a JSON pointer.
             Some(Token::Quoted { text, .. }) if escapes::drop_backslashes(&text).starts_with('/') => {
                 let pointer = self.string()?;
                 pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~")).collect()
             }
-            _ => return Err(self.unexpected("the name of a field")),
+            _ => return Err(self.unexpected("a field name")),
         };
         loop {
             if self.takes_sign(".") {
@@ -292,14 +292,14 @@ impl Parser {
                     Some(Token::Word(word)) => names.push(word),
                     _ => {
                         self.next -= 1;
-                        return Err(self.unexpected("the name of a field"));
+                        return Err(self.unexpected("a field name"));
                     }
                 }
             } else if self.takes_sign("[") {
                 let name = if matches!(self.peek(), Some(Token::Quoted { .. })) { Some(self.string()?) } else { None };
                 match (name, self.takes_sign("]")) {
                     (Some(name), true) => names.push(name),
-                    _ => return Err(self.unexpected("a name in quotes and `]`")),
+                    _ => return Err(self.unexpected("a quoted field name followed by `]`")),
                 }
             } else {
                 return Ok(names);

@@ -1,14 +1,14 @@
-//! Compiles the patterns of `matches`, with the meaning that Go gives them and at a bounded cost.
+//! Compiles the regular expressions of the `matches` operator, with Go's semantics and a bounded compilation cost.
 
 use carrack_authority::redacted::Given;
 use regex::{Regex, RegexBuilder};
 
-/// The largest compiled size of one pattern.
+/// Maximum compiled size of one pattern.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// The largest compiled size of all patterns in a new expression. Each gets an equal share.
+/// Maximum total compiled size of the patterns in a new expression. Each pattern gets an equal share.
 const EXPRESSION_BYTES_MAX: usize = 2 << 20;
-/// The most character classes in the case-insensitive patterns of a new expression. Case-folding a wide class takes milliseconds, and happens
-/// before the size limit applies.
+/// Maximum number of character classes in the case-insensitive patterns of a new expression. Case-folding a wide class
+/// takes milliseconds, and happens before the size limit applies.
 const FOLDED_CLASSES_MAX: usize = 32;
 
 /// The remaining compilation budget for the patterns of one expression.
@@ -23,7 +23,7 @@ impl Budget {
         Self { bytes_per_pattern, folded_classes: FOLDED_CLASSES_MAX }
     }
 
-    /// The limits of feature level 2, under which a stored selector may have been accepted.
+    /// Returns the looser limits of feature level 2, under which a stored selector may have been accepted.
     pub(super) const fn for_stored() -> Self {
         Self { bytes_per_pattern: PATTERN_BYTES_MAX, folded_classes: usize::MAX }
     }
@@ -44,7 +44,7 @@ impl Budget {
                     "use fewer patterns or smaller repetition counts: more than {limit} bytes are needed to compile `{pattern}`"
                 ),
                 error => {
-                    // The last line has the reason; the others repeat the pattern.
+                    // The last line of the regex error has the reason. The other lines repeat the pattern.
                     let text = error.to_string();
                     let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
                     format!("`{pattern}` is not a valid regular expression ({reason})")
@@ -59,13 +59,14 @@ impl Budget {
     }
 }
 
-/// Whether some group may set the flag `i`. Errs towards yes.
+/// Returns whether a group in the pattern may set the case-insensitive flag `i`. False positives are possible.
 fn may_ignore_case(pattern: &str) -> bool {
     let flags = pattern.split("(?").skip(1).filter_map(|group| group.split([':', ')', '<']).next());
     flags.into_iter().any(|flags| flags.contains('i'))
 }
 
-/// Rewrites what differs between Go and the `regex` crate. In Go, `\d`, `\s`, `\w` and `\b` are ASCII only, and `\Q...\E` quotes text.
+/// Translates a pattern from Go's syntax to that of the `regex` crate. In Go, `\d`, `\s`, `\w` and `\b` are ASCII only,
+/// and `\Q...\E` quotes text.
 fn from_go(pattern: &str) -> String {
     let (mut result, mut rest) = (String::with_capacity(pattern.len()), pattern);
     while let Some((before, after)) = rest.split_once('\\') {
@@ -73,7 +74,7 @@ fn from_go(pattern: &str) -> String {
         let mut characters = after.chars();
         let escaped = characters.next();
         rest = characters.as_str();
-        // A bracketed class is also valid inside another one.
+        // The replacements also work inside `[...]`, because the `regex` crate allows nested character classes.
         match escaped {
             Some('d') => result.push_str("[0-9]"),
             Some('D') => result.push_str("[^0-9]"),

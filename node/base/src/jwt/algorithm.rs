@@ -48,7 +48,7 @@ impl Algorithm {
         Self::ALL.into_iter().find(|algorithm| algorithm.name() == name)
     }
 
-    /// The registered `alg` value.
+    /// Returns the registered `alg` value.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Rs256 => "RS256",

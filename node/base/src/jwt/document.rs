@@ -1,7 +1,8 @@
-//! SPIFFE bundles: a JSON Web Key Set with the roots and the JWT-SVID keys of one trust domain.
+//! SPIFFE bundles: JSON Web Key Sets with the roots and the JWT-SVID keys of one trust domain.
 //!
-//! Another system's bundle is stored in the normal form of [`Bundle::to_json`], without the entries that must be ignored. Older agents
-//! parse the stored text too. They read that form correctly, and trust nothing if its `keys` array is empty.
+//! A federated bundle is stored in the normalized form of [`Bundle::to_json`], without the entries that must be
+//! ignored. Older agents also parse the stored text. They read the normalized form correctly, and trust nothing if its
+//! `keys` array is empty.
 
 use std::time::Duration;
 
@@ -24,26 +25,26 @@ use crate::{
 
 /// The maximum size of a bundle before its whitespace and ignored entries are removed.
 pub const SOURCE_BYTES_MAX: usize = 8 * BUNDLE_BYTES_MAX;
-/// The maximum number of entries, usable or not.
+/// The maximum number of entries in a bundle, including unusable ones.
 const KEYS_MAX: usize = 256;
 
-/// The usable contents of a bundle. Without roots and keys, every SVID of the trust domain is invalid.
+/// The usable contents of a SPIFFE bundle. If it has no roots and no keys, every SVID of the trust domain is invalid.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Bundle {
-    /// The CA certificates of X509-SVIDs.
+    /// The CA certificates that verify X509-SVIDs.
     pub roots: Vec<Der>,
-    /// The public keys of JWT-SVIDs, as JWKs.
+    /// The public keys that verify JWT-SVIDs, as JWKs.
     pub keys: Vec<Value>,
-    /// `spiffe_sequence`
+    /// The bundle's `spiffe_sequence` member.
     pub sequence: Option<u64>,
-    /// `spiffe_refresh_hint`
+    /// The bundle's `spiffe_refresh_hint` member.
     pub refresh_hint: Option<Duration>,
-    /// One sentence for each ignored entry or member, with the reason.
+    /// One message for each ignored entry or member, with the reason.
     pub ignored: Vec<String>,
 }
 
 impl Bundle {
-    /// The bundle in SPIFFE's format. Each entry has only the members that the standards define.
+    /// Encodes the bundle in the SPIFFE format. Each entry has only the members that the standards define.
     pub fn to_json(&self) -> Value {
         let roots = self.roots.iter().filter_map(|root| {
             let facts = CertificateFacts::read(root.as_bytes()).ok()?;
@@ -62,7 +63,7 @@ impl Bundle {
         set
     }
 
-    /// The text to store. Fails if it exceeds [`BUNDLE_BYTES_MAX`].
+    /// Serializes the bundle for storage. Fails if the result exceeds [`BUNDLE_BYTES_MAX`].
     pub fn to_stored(&self) -> Result<String, String> {
         let text = self.to_json().to_string();
         if text.len() > BUNDLE_BYTES_MAX {
@@ -71,7 +72,8 @@ impl Bundle {
         Ok(text)
     }
 
-    /// Also reads `300.0` and `"300"`, which some JSON encoders write for an integer.
+    /// Reads an optional integer member. Also accepts `300.0` and `"300"`, which some JSON encoders write for an
+    /// integer.
     fn read_number(&mut self, set: &Value, name: &str) -> Option<u64> {
         let value = set.get(name).filter(|value| !value.is_null())?;
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -94,7 +96,7 @@ impl Bundle {
         match entry["kty"].as_str() {
             Some("EC" | "RSA" | "OKP") => {}
             Some(other) => return skip(format!("its key type `{}` is unknown", printable(other))),
-            // Released versions accepted hand-written entries with only `use` and `x5c`.
+            // Older releases accepted hand-written entries with only `use` and `x5c`.
             None if usage == "x509-svid" && source != Source::Endpoint => {}
             None => return skip("it has no `kty`".into()),
         }
@@ -108,7 +110,7 @@ impl Bundle {
                 self.add_root(der.and_then(|der| check_root(der.into())).map_err(Unusable::BadCertificate)?);
             }
             ("jwt-svid", _) => self.keys.push(jwt_key(entry).map_err(Unusable::Skipped)?),
-            (other, _) => return skip(format!("its use `{}` is unknown", printable(other))),
+            (other, _) => return skip(format!("its `use` value `{}` is unknown", printable(other))),
         }
         Ok(())
     }
@@ -121,13 +123,13 @@ enum Source {
     Operator,
 }
 
-/// Why an entry is ignored.
+/// The reason why a bundle entry is ignored.
 enum Unusable {
     Skipped(String),
     BadCertificate(String),
 }
 
-/// The bundle of this trust domain.
+/// Encodes the SPIFFE bundle of the local trust domain.
 pub fn write<'a>(
     roots: impl IntoIterator<Item = &'a Der>,
     keys: impl IntoIterator<Item = &'a PublicKey>,
@@ -144,7 +146,7 @@ pub fn write<'a>(
     bundle.to_json()
 }
 
-/// Parses a stored bundle. Released versions stored bundles unfiltered, so unusable entries are ignored here too.
+/// Parses a stored bundle. Older releases stored bundles unfiltered, so unusable entries are ignored here too.
 pub fn read(text: &str) -> Result<Bundle, String> {
     parse(text, Source::Stored)
 }
@@ -154,7 +156,8 @@ pub fn read_fetched(text: &str) -> Result<Bundle, String> {
     parse(text, Source::Endpoint)
 }
 
-/// Parses a bundle that an operator supplies, in SPIFFE's format or as CA certificates in PEM. A private key is an error.
+/// Parses a bundle that an operator supplies, in the SPIFFE format or as PEM CA certificates. Fails if it contains a
+/// private key.
 pub fn read_supplied(text: &str) -> Result<Bundle, String> {
     if is_pem(text) {
         return parse_pem(text);
@@ -163,7 +166,7 @@ pub fn read_supplied(text: &str) -> Result<Bundle, String> {
     parse(text, Source::Operator)
 }
 
-/// Whether the text has a PEM block and is not a JSON object.
+/// Returns whether the text has a PEM block and is not a JSON object.
 pub fn is_pem(text: &str) -> bool {
     !text.trim_start_matches('\u{feff}').trim_start().starts_with('{') && text.contains("-----BEGIN ")
 }
@@ -195,7 +198,8 @@ fn parse(text: &str, source: Source) -> Result<Bundle, String> {
         };
         bundle.ignored.push(format!("keys[{index}] is ignored because {reason}"));
     }
-    // An operator who supplies only a bad certificate has picked the wrong file, and does not mean to withdraw every key.
+    // If the only content is an unusable certificate, the operator has picked the wrong file. Fail instead of
+    // withdrawing every key.
     match bad_certificate {
         Some(error) if source == Source::Operator && bundle.roots.is_empty() && bundle.keys.is_empty() => Err(error),
         _ => Ok(bundle),
@@ -222,7 +226,8 @@ fn check_root(der: Der) -> Result<Der, String> {
     }
 }
 
-/// Encodes the key again, because one malformed key makes clients such as go-spiffe reject the whole set.
+/// Validates and re-encodes a JWT-SVID key, because one malformed key makes clients such as go-spiffe reject the whole
+/// set.
 fn jwt_key(entry: &Value) -> Result<Value, String> {
     let id = entry["kid"].as_str().filter(|id| !id.is_empty()).ok_or("it has no `kid`")?;
     let mut key = VerifyingKey::from_jwk(entry).and_then(|key| key.to_svid_jwk()).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Public keys as JSON Web Keys (RFC 7517, 7518, 8037).
+//! Encodes public keys as JSON Web Keys (RFC 7517, 7518, 8037).
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
@@ -8,12 +8,12 @@ use carrack_authority::{
 };
 use serde_json::{Map, Value, json};
 
-/// The name by which a key is asked for.
+/// Returns the `kid` of a key: its key ID without colons.
 pub fn key_id(id: &KeyId) -> String {
     id.to_string().replace(':', "")
 }
 
-/// The algorithm by which a key of this kind signs here.
+/// Returns the JWS algorithm that carrack uses to sign with this key type.
 pub const fn algorithm(kind: KeyKind) -> &'static str {
     match kind {
         KeyKind::EcP256 => "ES256",
@@ -23,7 +23,7 @@ pub const fn algorithm(kind: KeyKind) -> &'static str {
     }
 }
 
-/// The key itself, without what it is for.
+/// Returns the JWK members that hold the key type and key material, without `kid`, `use` or `alg`.
 pub(crate) fn numbers(key: &PublicKey) -> Map<String, Value> {
     let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let value = match key.numbers() {
@@ -40,7 +40,7 @@ pub(crate) fn numbers(key: &PublicKey) -> Map<String, Value> {
     }
 }
 
-/// A key by which JWT-SVIDs are signed, as SPIFFE's bundles have it.
+/// Encodes a JWT-SVID signing key as a JWK for a SPIFFE bundle.
 pub fn of_svids(key: &PublicKey) -> Value {
     let mut map = numbers(key);
     map.insert("kid".into(), key_id(&key.id).into());
@@ -48,7 +48,7 @@ pub fn of_svids(key: &PublicKey) -> Value {
     Value::Object(map)
 }
 
-/// The same as OpenID's clients read it.
+/// Encodes a JWT-SVID signing key as a JWK for OpenID Connect clients.
 pub fn of_open_id(key: &PublicKey) -> Value {
     let mut map = numbers(key);
     map.insert("kid".into(), key_id(&key.id).into());

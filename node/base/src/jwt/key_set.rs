@@ -1,4 +1,5 @@
-//! The public keys of one token issuer. Unusable keys stay in the set with their error, so that a refusal can give the true reason.
+//! The public keys of one JWT issuer. Unusable keys stay in the set with their parse error, so that a rejected token is
+//! reported with the real cause.
 
 use serde_json::Value;
 
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::keys::public::blocks;
 
-/// The maximum number of keys, usable or not. A larger set is rejected as a whole.
+/// The maximum number of keys in a set, including unusable ones. A larger set is rejected as a whole.
 pub const KEYS_MAX: usize = 1024;
 
 /// A key set cannot be used.
@@ -22,7 +23,7 @@ pub enum KeySetError {
     /// The JSON is not a JWKS.
     #[error("the key set has no `keys` array")]
     NoKeysArray,
-    /// The text has neither format.
+    /// The text is neither PEM nor a JWKS.
     #[error("expected a public key in PEM or a JSON Web Key Set")]
     UnknownFormat,
     /// The set exceeds [`KEYS_MAX`].
@@ -36,7 +37,7 @@ pub enum KeySetError {
     NoUsableKey(KeyError),
 }
 
-/// No key of a set verifies a token.
+/// The reason why no key in a set verifies a token's signature.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
     /// No key has the token's `kid`.
@@ -45,15 +46,14 @@ pub enum SignatureError {
     /// The key that the token selects is unusable.
     #[error("its signing key cannot be used: {0}")]
     UnusableKey(KeyError),
-    /// The keys that the token selects are for other algorithms.
+    /// The keys that match the token do not support the token's algorithm.
     #[error("its algorithm is {found}, but the key is for {expected}")]
     WrongAlgorithm {
-        /// The token's algorithm.
         found: Algorithm,
-        /// The algorithms of the key.
+        /// The algorithms that the matching keys support.
         expected: String,
     },
-    /// At least one key was tried.
+    /// At least one key matches the token's algorithm, but none of them verifies the signature.
     #[error("its signature is invalid: it was signed with another key or modified after signing")]
     Invalid,
 }
@@ -106,12 +106,13 @@ impl KeySet {
         }
     }
 
-    /// The error of each unusable key.
+    /// Returns the error of each unusable key.
     pub fn errors(&self) -> impl Iterator<Item = &KeyError> {
         self.0.iter().filter_map(|entry| entry.key.as_ref().err())
     }
 
-    /// Describes the keys that are malformed or unsupported. Keys that are marked for another purpose are expected in a set.
+    /// Returns a warning about malformed or unsupported keys. Keys marked for another purpose, such as encryption, are
+    /// normal in a set and cause no warning.
     pub fn warning(&self) -> Option<String> {
         let mut ignored = self.0.iter().enumerate().filter_map(|(index, entry)| match &entry.key {
             Ok(_) | Err(KeyError::OtherPurpose(_)) => None,
@@ -122,7 +123,8 @@ impl KeySet {
         Some(format!("ignoring {count} of {total} keys; key number {position} is unusable because {error}"))
     }
 
-    /// Tries every key with the token's `kid` and every key without an ID. A token without `kid` is tried with all keys.
+    /// Verifies the token's signature. Tries every key with the token's `kid` and every key without an ID. A token
+    /// without `kid` is tried with all keys.
     pub fn verify<'a>(&self, token: &SignedToken<'a>) -> Result<VerifiedPayload<'a>, SignatureError> {
         let is_named = |entry: &Entry| token.key_id.is_some() && entry.id.as_deref() == token.key_id;
         let mut candidates: Vec<&Entry> =
@@ -135,7 +137,8 @@ impl KeySet {
         if keys.any(|key| key.algorithms.contains(&token.algorithm) && key.verifies(token)) {
             return Ok(VerifiedPayload(token.payload));
         }
-        // The keys that the token names explain the failure better than keys without an ID.
+        // Base the error on the keys that match the token's `kid`, if any. They explain the failure better than keys
+        // without an ID.
         if candidates.iter().any(|entry| is_named(entry)) {
             candidates.retain(|entry| is_named(entry));
         }

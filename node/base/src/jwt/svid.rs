@@ -1,4 +1,4 @@
-//! JWT-SVIDs: written by servers, verified by agents.
+//! Signs JWT-SVIDs on servers and verifies them on agents.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::{
     token::{SignedToken, UnverifiedToken},
 };
 
-/// Those that SPIFFE allows.
+/// The signature algorithms that SPIFFE allows for JWT-SVIDs.
 const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::Rs256,
     Algorithm::Rs384,
@@ -34,22 +34,22 @@ const ALGORITHMS: [Algorithm; 9] = [
 ];
 /// The only header parameters that a JWT-SVID may have (JWT-SVID section 2).
 const HEADERS: [&str; 3] = ["alg", "kid", "typ"];
-/// How far the clocks of two hosts may be apart.
+/// Tolerated clock skew between the host that signs a token and the host that verifies it.
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
 
-/// What a JWT-SVID says.
+/// The claims of a JWT-SVID to be signed.
 pub struct Claims<'a> {
-    /// Whose it is.
+    /// The `sub` claim.
     pub subject: &'a SpiffeId,
-    /// For whom it is.
+    /// The `aud` claim.
     pub audiences: &'a [String],
-    /// Who has issued it, as OpenID's clients ask for it.
+    /// The `iss` claim, which OpenID Connect clients require.
     pub issuer: Option<&'a str>,
     pub issued_at: Timestamp,
     pub expires_at: Timestamp,
 }
 
-/// Writes and signs a JWT-SVID.
+/// Encodes and signs a JWT-SVID.
 pub fn sign(signer: &dyn Signer, claims: &Claims<'_>) -> Result<String, SignerError> {
     let key = signer.public_key();
     let header = json!({ "alg": jwk::algorithm(key.kind), "kid": jwk::key_id(&key.id), "typ": "JWT" });
@@ -70,11 +70,12 @@ pub fn sign(signer: &dyn Signer, claims: &Claims<'_>) -> Result<String, SignerEr
         KeyKind::EcP384 => ecdsa_numbers(&signature, 48),
         _ => Some(signature),
     };
-    let unreadable = || SignerError { kind: key.kind, id: key.id, reason: "its signature is not in its form".into() };
+    let unreadable = || SignerError { kind: key.kind, id: key.id, reason: "the ECDSA signature is malformed".into() };
     Ok(format!("{signed}.{}", text(&signature.ok_or_else(unreadable)?)))
 }
 
-/// The trust domain in the `sub` of an unverified token. It selects the keys for [`verify`]. The header is checked first.
+/// Checks the header of an unverified token, and returns the trust domain in its `sub` claim. The trust domain selects
+/// the keys for [`verify`].
 pub fn trust_domain(token: &str) -> Result<TrustDomain, String> {
     let token = parse(token)?;
     let body = URL_SAFE_NO_PAD.decode(check_header(&token)?.payload).ok();
@@ -82,14 +83,14 @@ pub fn trust_domain(token: &str) -> Result<TrustDomain, String> {
     Ok(subject(&claims.ok_or("its payload is not a JSON object in base64url")?)?.trust_domain().clone())
 }
 
-/// Whether `keys` has the key that the token names. `kid` is optional, and any key may have signed a token without it.
+/// Returns whether `keys` contains the token's `kid`. A token without `kid` matches any key.
 pub fn has_key(token: &str, keys: &[Value]) -> bool {
     parse(token).is_ok_and(|token| keys.iter().any(|key| token.key_id().is_none_or(|id| key["kid"] == id)))
 }
 
 fn parse(token: &str) -> Result<UnverifiedToken<'_>, String> {
     if token.len() > TOKEN_BYTES_MAX {
-        return Err(format!("it has {} bytes, at most {TOKEN_BYTES_MAX} are read", token.len()));
+        return Err(format!("it has {} bytes, and the limit is {TOKEN_BYTES_MAX}", token.len()));
     }
     UnverifiedToken::parse(token).map_err(|error| format!("it is not a JWT: {error}"))
 }
@@ -110,7 +111,7 @@ fn check_header<'a>(token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, S
 }
 
 fn subject(claims: &Map<String, Value>) -> Result<SpiffeUri, String> {
-    let text = claims.get("sub").and_then(Value::as_str).ok_or("it has no `sub`")?;
+    let text = claims.get("sub").and_then(Value::as_str).ok_or("it has no `sub` claim")?;
     let id: SpiffeUri = text.parse().map_err(|error| format!("its `sub` is not a valid SPIFFE ID: {error}"))?;
     if id.path().is_empty() {
         Err("its `sub` is a trust domain, not the SPIFFE ID of a workload".into())
@@ -119,7 +120,8 @@ fn subject(claims: &Map<String, Value>) -> Result<SpiffeUri, String> {
     }
 }
 
-/// Validates a JWT-SVID for `audience`, and returns its SPIFFE ID and claims. `keys` must be those of its [`trust_domain`].
+/// Validates a JWT-SVID for `audience`, and returns its SPIFFE ID and claims. `keys` must be the keys of the token's
+/// [`trust_domain`].
 pub fn verify(
     token: &str,
     keys: &[Value],
@@ -138,15 +140,15 @@ pub fn verify(
         other => other.to_string(),
     })?;
     let claims = payload.claims().map_err(|error| error.to_string())?;
-    let expires_at = claims.expires_at.ok_or("it has no `exp`")?;
+    let expires_at = claims.expires_at.ok_or("it has no `exp` claim")?;
     if now > expires_at.plus(CLOCK_SKEW) {
-        return Err(format!("it has expired at {expires_at}, and it is {now}"));
+        return Err(format!("it expired at {expires_at}; the current time is {now}"));
     }
     if let Some(valid_from) = claims.not_before.filter(|valid_from| now.plus(CLOCK_SKEW) < *valid_from) {
-        return Err(format!("it is not valid before {valid_from}, and it is {now}"));
+        return Err(format!("it is not valid before {valid_from}; the current time is {now}"));
     }
     if claims.audiences.is_empty() {
-        return Err("it has no `aud`".into());
+        return Err("it has no `aud` claim".into());
     }
     if !claims.audiences.iter().any(|one| one == audience) {
         return Err("it is for another audience".into());

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use super::{algorithm::Algorithm, printable};
 
-/// RFC 7515 omits padding, but some issuers send it.
+/// Base64url with optional padding. RFC 7515 omits padding, but some issuers send it.
 const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -24,15 +24,15 @@ pub enum TokenError {
     /// The token is not in JWS compact serialization.
     #[error("expected three parts separated by dots")]
     PartCount,
-    /// The named part cannot be decoded.
+    /// The named part of the token is not valid base64url.
     #[error("its {0} is not valid base64url")]
     Base64(&'static str),
-    /// The named part cannot be parsed.
+    /// The token's header or payload is not a JSON object.
     #[error("its {part} is not a valid JSON object: {reason}")]
     Json {
         /// `header` or `payload`.
         part: &'static str,
-        /// The parser's reason.
+        /// The JSON parser's error message.
         reason: String,
     },
     /// The named header parameter has the wrong type, or is required and missing.
@@ -44,9 +44,7 @@ pub enum TokenError {
     /// The algorithm is unknown or not allowed.
     #[error("it is signed by {found}, but the accepted algorithms are {allowed}")]
     Algorithm {
-        /// The token's algorithm.
         found: String,
-        /// The accepted algorithms.
         allowed: String,
     },
     /// RFC 7515 section 4.1.11 requires a verifier to reject critical extensions that it does not implement.
@@ -58,14 +56,14 @@ pub enum TokenError {
     /// A registered claim has the wrong type (RFC 7519 section 4.1).
     #[error("the claim `{claim}` must be {expected}")]
     ClaimType {
-        /// The claim's name.
         claim: &'static str,
         /// The type that RFC 7519 requires.
         expected: &'static str,
     },
 }
 
-/// A token whose header is parsed and whose signature is not verified. It has no `Debug`, because it is a credential.
+/// A token whose header has been parsed but whose signature has not been verified. It does not implement `Debug`,
+/// because it is a credential.
 pub struct UnverifiedToken<'a> {
     header: Map<String, Value>,
     signing_input: &'a str,
@@ -89,22 +87,21 @@ impl<'a> UnverifiedToken<'a> {
         Ok(Self { header, signing_input, payload, signature })
     }
 
-    /// The `kid` header parameter, unless it is empty.
+    /// Returns the `kid` header parameter, or `None` if it is absent or empty.
     pub fn key_id(&self) -> Option<&str> {
         self.header("kid").as_str().filter(|id| !id.is_empty())
     }
 
-    /// A header parameter, or null if it is absent.
+    /// Returns a header parameter, or null if it is absent.
     pub fn header(&self, name: &str) -> &Value {
         self.header.get(name).unwrap_or(&Value::Null)
     }
 
-    /// The names of all header parameters.
     pub(super) fn header_names(&self) -> impl Iterator<Item = &str> {
         self.header.keys().map(String::as_str)
     }
 
-    /// Performs every check that needs no key.
+    /// Performs the header checks that need no key: the algorithm, `crit` and `b64`.
     pub fn check(&self, allowed: &[Algorithm]) -> Result<SignedToken<'_>, TokenError> {
         let name = self.header("alg").as_str().unwrap_or_default();
         let algorithm = Algorithm::from_name(name).filter(|algorithm| allowed.contains(algorithm));
@@ -141,15 +138,15 @@ pub struct VerifiedPayload<'a>(pub(super) &'a str);
 /// The claims of a verified token. The registered claims have the right types; the caller checks their values.
 #[derive(Debug)]
 pub struct VerifiedClaims {
-    /// `iat`
+    /// The `iat` claim.
     pub issued_at: Option<Timestamp>,
-    /// `nbf`
+    /// The `nbf` claim.
     pub not_before: Option<Timestamp>,
-    /// `exp`
+    /// The `exp` claim.
     pub expires_at: Option<Timestamp>,
-    /// `aud`; empty if the claim is absent.
+    /// The `aud` claim. Empty if the claim is absent.
     pub audiences: Vec<String>,
-    /// Every claim, including those above.
+    /// All claims, including the registered ones that have their own fields.
     pub all: Map<String, Value>,
 }
 
@@ -179,7 +176,7 @@ impl VerifiedPayload<'_> {
     }
 }
 
-/// Dates out of range saturate. Treating them as absent would make such a token valid.
+/// Parses a NumericDate claim. Out-of-range dates saturate, because treating them as absent would make the token valid.
 fn numeric_date(claims: &Map<String, Value>, claim: &'static str) -> Result<Option<Timestamp>, TokenError> {
     let Some(value) = claims.get(claim) else { return Ok(None) };
     let seconds = value.as_f64().ok_or(TokenError::ClaimType { claim, expected: "a number of seconds since 1970" })?;

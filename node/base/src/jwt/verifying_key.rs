@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{algorithm::Algorithm, printable, token::SignedToken};
 
-/// 2048 to 8192 bits: the minimum of RFC 7518 section 3.3 and the maximum of aws-lc-rs.
+/// Accepted RSA modulus sizes, 2048 to 8192 bits: from the minimum of RFC 7518 section 3.3 to the maximum of aws-lc-rs.
 const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
@@ -68,7 +68,8 @@ impl VerifyingKey {
         Ok(Self { key, algorithms })
     }
 
-    /// Parses one block. Unlike `x509::pem`, this accepts RFC 1421 headers and blocks on a single line, which stored auth methods may have.
+    /// Parses one PEM block. Unlike `x509::pem`, this accepts RFC 1421 headers and single-line blocks, which stored
+    /// auth methods may contain.
     pub(super) fn from_pem(block: &str) -> Result<Self, KeyError> {
         let parts = block.strip_prefix("-----BEGIN ").and_then(|rest| rest.split_once("-----"));
         let (label, rest) = parts.ok_or(KeyError::Pem)?;
@@ -76,7 +77,7 @@ impl VerifyingKey {
         let body: String = body.lines().filter(|line| !line.contains(':')).collect();
         let der = decode_base64(&body).ok_or(KeyError::Pem)?;
         Self::new(match label {
-            // Some tools put either encoding under either label.
+            // Some tools put PKCS#1 under the SubjectPublicKeyInfo label or vice versa, so try both encodings.
             "PUBLIC KEY" => {
                 ExternalKey::from_spki(&der).or_else(|error| ExternalKey::from_pkcs1(&der).or(Err(error)))?
             }
@@ -110,7 +111,8 @@ impl VerifyingKey {
         Ok(key)
     }
 
-    /// The key's members in the strict encoding of RFC 7518 section 6. Fails if the key cannot verify a JWT-SVID.
+    /// Returns the key's JWK members in the strict encoding of RFC 7518 section 6. Fails if the key cannot verify a
+    /// JWT-SVID.
     pub(super) fn to_svid_jwk(&self) -> Result<Value, KeyError> {
         let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         let curve = |name: &str, algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
@@ -179,7 +181,8 @@ fn jwk_components(jwk: &Value) -> Result<ExternalKey, KeyError> {
     })
 }
 
-/// Null and the empty string count as absent: some serializers write every member.
+/// Reads a string member of a JWK. Null and the empty string are treated as absent, because some serializers write
+/// every member.
 fn string_member<'a>(jwk: &'a Value, name: &'static str) -> Result<Option<&'a str>, KeyError> {
     match &jwk[name] {
         Value::Null => Ok(None),
@@ -188,20 +191,21 @@ fn string_member<'a>(jwk: &'a Value, name: &'static str) -> Result<Option<&'a st
     }
 }
 
-/// Strips leading zeros, which some libraries add as a sign byte (RFC 7518 section 6.3.1.1).
+/// Decodes a big-endian integer member of a JWK. Strips leading zeros, which some libraries add as a sign byte (RFC
+/// 7518 section 6.3.1.1).
 fn integer(jwk: &Value, name: &'static str) -> Result<Vec<u8>, KeyError> {
     let bytes = string_member(jwk, name)?.and_then(decode_base64).ok_or(KeyError::Member(name))?;
     Ok(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
-/// Pads to the size of the curve, because some libraries drop the leading zeros of a coordinate.
+/// Decodes a curve coordinate and left-pads it to `size` bytes, because some libraries drop leading zeros.
 fn coordinate(jwk: &Value, name: &'static str, size: usize) -> Result<Vec<u8>, KeyError> {
     let bytes = integer(jwk, name)?;
     let padding = size.checked_sub(bytes.len()).ok_or(KeyError::Member(name))?;
     Ok([vec![0; padding], bytes].concat())
 }
 
-/// Accepts both base64 alphabets, with or without padding and white space.
+/// Decodes base64 in either alphabet, with or without padding and white space.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64.decode(text.split_whitespace().collect::<String>().replace('-', "+").replace('_', "/")).ok()
 }

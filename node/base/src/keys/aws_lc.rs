@@ -1,4 +1,4 @@
-//! The key maker of real servers: aws-lc's keys, with aws-lc's own randomness.
+//! The production key factory. It uses aws-lc and aws-lc's own random number generator.
 
 use std::sync::Arc;
 
@@ -19,10 +19,11 @@ use super::{
     signer::SoftwareSigner,
 };
 
-/// The longest PEM text that is read as a key: an RSA 4096 key takes 3.3 KiB; some files put its certificate beside it.
+/// Maximum size of a PEM private key to import. An RSA 4096 key takes 3.3 KiB, and some files also contain the
+/// certificate.
 pub const KEY_PEM_BYTES_MAX: usize = 64 * 1024;
 
-/// Makes keys with aws-lc.
+/// Generates and imports private keys with aws-lc.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AwsLcKeyMaker;
 
@@ -47,13 +48,12 @@ impl KeyMaker for AwsLcKeyMaker {
     }
 }
 
-/// An aws-lc key pair of an accepted kind.
+/// An aws-lc key pair of a supported key type.
 pub(super) enum KeyPair {
     /// P-256 or P-384.
     Ec(KeyKind, EcdsaKeyPair),
-    /// Ed25519.
     Ed25519(Ed25519KeyPair),
-    /// RSA with a modulus of an accepted size.
+    /// RSA with a 2048-, 3072- or 4096-bit modulus.
     Rsa(KeyKind, rsa::KeyPair),
 }
 
@@ -69,7 +69,7 @@ impl KeyPair {
         })
     }
 
-    /// The key pair of PKCS#8 bytes whose kind is known.
+    /// Parses a PKCS#8 key of a known type.
     pub(super) fn from_pkcs8(kind: KeyKind, pkcs8: &[u8]) -> Option<Self> {
         match kind {
             KeyKind::EcP256 | KeyKind::EcP384 => {
@@ -106,7 +106,6 @@ impl KeyPair {
         Some(Self::Rsa(kind, pair))
     }
 
-    /// The kind of the pair.
     pub(super) fn kind(&self) -> KeyKind {
         match self {
             Self::Ec(kind, _) | Self::Rsa(kind, _) => *kind,
@@ -114,7 +113,7 @@ impl KeyPair {
         }
     }
 
-    /// The SubjectPublicKeyInfo in DER.
+    /// Returns the DER-encoded SubjectPublicKeyInfo.
     pub(super) fn spki(&self) -> Option<Vec<u8>> {
         let spki: PublicKeyX509Der<'_> = match self {
             Self::Ec(_, pair) => pair.public_key().as_der().ok()?,

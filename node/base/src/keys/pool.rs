@@ -1,5 +1,5 @@
-//! Runs cryptographic work off the async threads: a bounded queue in front of a few named threads. What does not fit is
-//! refused at once, so that a herd of requests costs memory and latency that are known.
+//! Runs cryptographic work on a dedicated thread pool instead of the async runtime. The queue is bounded and rejects
+//! jobs immediately when it is full, which limits memory use and latency during a burst of requests.
 
 mod threads;
 
@@ -12,37 +12,39 @@ use std::{
 pub use threads::SigningThreads;
 use tokio::sync::oneshot;
 
-/// The most jobs that wait: at 13,000 certificates a second and core (verify a CSR, sign a leaf), a third of a second of
-/// work for one core. A client that would wait longer is told to come back.
+/// Maximum number of queued signing jobs. One core handles 13,000 certificates per second (verify a CSR, sign a leaf),
+/// so a full queue is a third of a second of work for one core. Further clients are asked to retry later.
 pub const SIGNING_QUEUE_MAX: usize = 4096;
 
-/// A unit of work.
+/// A unit of work for the signing pool.
 pub type Job = Box<dyn FnOnce() + Send>;
 
-/// Why work was not done.
+/// The reason why the signing pool did not run a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PoolError {
     /// The queue is full: HTTP 429, gRPC `RESOURCE_EXHAUSTED`.
-    #[error("{jobs} signing jobs are waiting, which is as many as may: try again later")]
+    #[error("the signing queue is full ({jobs} jobs are waiting); try again later")]
     Overloaded {
-        /// How many wait.
+        /// Number of queued jobs.
         jobs: usize,
     },
-    /// The pool was stopped before the work was done.
-    #[error("the server is stopping: nothing more is signed")]
+    /// The pool was stopped before the job ran.
+    #[error("the server is shutting down and no longer accepts signing requests")]
     Stopped,
 }
 
-/// Takes jobs. Real servers have [`SigningThreads`]; the simulator runs each at once, in [`Inline`].
+/// Runs signing jobs. Production servers use [`SigningThreads`]. The simulator uses [`Inline`], which runs each job
+/// immediately.
 pub trait Executor: Send + Sync {
-    /// Takes a job, or refuses it at once. Never blocks. A job that is dropped unrun tells its caller that it was.
+    /// Accepts a job or rejects it immediately, and never blocks. If a job is dropped without running, its caller gets
+    /// [`PoolError::Stopped`].
     fn execute(&self, job: Job) -> Result<(), PoolError>;
 
-    /// How many jobs wait now.
+    /// Returns the number of queued jobs.
     fn waiting(&self) -> usize;
 }
 
-/// Runs each job at once on the caller's thread: for the simulator and tests.
+/// An executor that runs each job immediately on the caller's thread, for the simulator and tests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Inline;
 
@@ -57,20 +59,20 @@ impl Executor for Inline {
     }
 }
 
-/// Where signing and verifying is done.
+/// An async handle for running signing and verification jobs on an executor.
 #[derive(Clone)]
 pub struct SigningPool {
     executor: Arc<dyn Executor>,
 }
 
 impl SigningPool {
-    /// The pool that runs its work on `executor`.
+    /// Creates a pool that runs its jobs on `executor`.
     pub fn new(executor: Arc<dyn Executor>) -> Self {
         Self { executor }
     }
 
-    /// Runs `work` and answers its value. A caller that goes away before the work began saves the work; a panic in it is
-    /// the caller's panic.
+    /// Runs `work` on the pool and returns its result. The work is skipped if the future is dropped before the work
+    /// starts. A panic in `work` is propagated to the caller.
     pub async fn run<T, F>(&self, work: F) -> Result<T, PoolError>
     where
         T: Send + 'static,
@@ -79,7 +81,7 @@ impl SigningPool {
         let (sender, receiver) = oneshot::channel();
         self.executor.execute(Box::new(move || {
             if !sender.is_closed() {
-                // An error here means that the caller has gone since: nobody is left to be told.
+                // Sending fails only if the caller has dropped the receiver, so the error can be ignored.
                 drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
             }
         }))?;
@@ -90,7 +92,7 @@ impl SigningPool {
         }
     }
 
-    /// How many jobs wait now.
+    /// Returns the number of queued jobs.
     pub fn waiting(&self) -> usize {
         self.executor.waiting()
     }

@@ -1,5 +1,6 @@
-//! Text that people give as public keys or certificates: PEM, or a JSON Web Key Set. Private keys are in files beside them, and what is taken
-//! here is stored on every server and shown to readers.
+//! Checks that public keys and certificates supplied by users, as PEM or a JSON Web Key Set, contain no private key.
+//! Private keys often sit in neighboring files, and accepted text is replicated to every server and returned by read
+//! APIs.
 
 use carrack_authority::x509::pem::{CERTIFICATE, same_as};
 use serde_json::Value;
@@ -7,33 +8,32 @@ use serde_json::Value;
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const HYPHENS: &str = "-----";
-/// What a public key has in PEM; a certificate has one in it.
+/// The PEM labels of public keys. Certificates are accepted too, because they contain a public key.
 const PUBLIC_LABELS: [&str; 2] = ["PUBLIC KEY", "RSA PUBLIC KEY"];
-/// The members of a JSON Web Key that only its owner knows (RFC 7518 sections 6.2.2, 6.3.2 and 6.4).
+/// The private members of a JSON Web Key (RFC 7518 sections 6.2.2, 6.3.2 and 6.4).
 const PRIVATE_MEMBERS: [&str; 8] = ["d", "p", "q", "dp", "dq", "qi", "oth", "k"];
 
-/// Something else than public keys and certificates. Nothing of the text is repeated.
+/// The input contains something other than public keys and certificates. The error never quotes the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotPublic {
-    /// Another kind of block in PEM.
+    /// A PEM block is neither a public key nor a certificate.
     #[error(
-        "it has a block in PEM that is neither PUBLIC KEY, RSA PUBLIC KEY nor CERTIFICATE: if that is a private key, give the public one, which \
-         `openssl pkey -in FILE -pubout` prints"
+        "it has a PEM block that is neither PUBLIC KEY, RSA PUBLIC KEY nor CERTIFICATE; if the block is a private key, supply the public key instead (`openssl pkey -in FILE -pubout` prints it)"
     )]
     Block,
-    /// A key with its private half.
+    /// A JWK contains private key material.
     #[error(
-        "keys[{place}] has the member `{member}`, which is private: leave d, p, q, dp, dq, qi, oth and k out of each key"
+        "keys[{place}] has the private member `{member}`; remove d, p, q, dp, dq, qi, oth and k from each key"
     )]
     Member {
-        /// Its place in the set.
+        /// Index of the key in the set.
         place: usize,
-        /// The member.
+        /// Name of the private member.
         member: &'static str,
     },
 }
 
-/// The blocks of a text in PEM, each by itself; what stands between them explains them (RFC 7468 section 2).
+/// Splits a text into its PEM blocks, skipping the explanatory text between them (RFC 7468 section 2).
 pub fn blocks(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {
@@ -46,7 +46,8 @@ pub fn blocks(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Refuses a text with a private key in it. Whether it holds a public one is seen where it is read.
+/// Fails if the text contains a private key. It does not check that a public key is present; the parser does that
+/// later.
 pub fn expect_public(text: &str) -> Result<(), NotPublic> {
     if let Ok(set) = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')) {
         return expect_public_set(&set);
@@ -56,7 +57,7 @@ pub fn expect_public(text: &str) -> Result<(), NotPublic> {
     if labels.all(is_public) { Ok(()) } else { Err(NotPublic::Block) }
 }
 
-/// The same for a set of keys; one that stands alone counts as the first.
+/// Fails if any key in a JWKS has a private member. A single JWK is treated as a set of one key.
 pub(crate) fn expect_public_set(set: &Value) -> Result<(), NotPublic> {
     let keys = set["keys"].as_array().map_or(std::slice::from_ref(set), Vec::as_slice);
     for (place, key) in keys.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! A text in the replicated state that the servers of a datacenter can read and nobody else: what one of them was given and all of them use.
+//! A secret in the replicated state, encrypted so that only the datacenter's servers can read it. It lets all servers
+//! use a secret that was supplied to one of them.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::sealing::{Recipient, SealError, Sealer, SealingIdentity};
 
-/// A text, encrypted in the age format.
+/// A string encrypted in the age format.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct SealedText {
@@ -34,7 +35,7 @@ impl SealedText {
         Ok(Zeroizing::new(text.to_owned()))
     }
 
-    /// Whether these can read it and nobody else.
+    /// Returns whether the text is encrypted to exactly these recipients.
     pub fn is_for(&self, recipients: &[String]) -> bool {
         self.recipients == recipients
     }

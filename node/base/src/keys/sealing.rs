@@ -1,5 +1,5 @@
-//! Sealing: what one server must keep and others must be able to open, encrypted in the age format (age-encryption.org/v1)
-//! to X25519 recipients, so that the operator's standard tools open it too.
+//! Seals (encrypts) secrets that one server stores and other servers must be able to decrypt. It uses the age format
+//! (age-encryption.org/v1) with X25519 recipients, so operators can also decrypt them with standard tools.
 
 mod low_order;
 
@@ -15,18 +15,18 @@ use age::secrecy::ExposeSecret;
 use low_order::has_low_order;
 use zeroize::Zeroizing;
 
-/// The most recipients of one sealed value: seven voters in a joint configuration with seven others, the recovery
-/// recipient, and room for learners.
+/// Maximum number of recipients of one sealed value. It covers a Raft joint configuration of seven old and seven new
+/// voters, the recovery recipient, and some learners.
 pub const RECIPIENTS_MAX: usize = 32;
-/// The most bytes that are sealed or unsealed: a root key of RSA 4096 takes 2.4 KiB as PKCS#8, each stanza 0.1 KiB.
+/// Maximum size of a value to seal or unseal. An RSA 4096 root key takes 2.4 KiB as PKCS#8, and each recipient stanza
+/// adds 0.1 KiB.
 pub const SEALED_BYTES_MAX: usize = 64 * 1024;
 
-/// Whom something is sealed to: an age X25519 recipient, `age1...`. Public.
+/// An age X25519 recipient (`age1...`): the public key that a value is encrypted to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Recipient(Arc<str>);
 
 impl Recipient {
-    /// The recipient as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -47,7 +47,8 @@ impl fmt::Debug for Recipient {
 impl FromStr for Recipient {
     type Err = SealError;
 
-    /// Reads an operator's recipient. A secret key given by mistake is refused without being repeated.
+    /// Parses a recipient supplied by an operator. A secret key passed by mistake is rejected, and the error does not
+    /// quote it.
     fn from_str(text: &str) -> Result<Self, SealError> {
         if text.to_ascii_uppercase().starts_with(IDENTITY_PREFIX) {
             return Err(SealError::SecretAsRecipient);
@@ -61,22 +62,23 @@ impl FromStr for Recipient {
 }
 
 const IDENTITY_PREFIX: &str = "AGE-SECRET-KEY-";
-/// A recipient has 62 characters; more is not worth repeating in an error.
+/// Maximum number of characters of an invalid recipient to quote in an error. A valid recipient has 62.
 const RECIPIENT_SHOWN_CHARS: usize = 70;
 
-/// What opens sealed values: an age X25519 identity. Wiped when dropped; `Debug` prints `...`.
+/// An age X25519 identity: the private key that decrypts sealed values. It is zeroized on drop and redacted in `Debug`
+/// output.
 pub struct SealingIdentity {
     text: Zeroizing<String>,
     recipient: Recipient,
 }
 
 impl SealingIdentity {
-    /// The recipient that belongs to it.
+    /// Returns the recipient (public key) of this identity.
     pub fn recipient(&self) -> &Recipient {
         &self.recipient
     }
 
-    /// The identity as text, `AGE-SECRET-KEY-1...`. Whoever copies it wipes the copy.
+    /// Returns the secret key as text, `AGE-SECRET-KEY-1...`. The caller must zeroize any copy.
     pub fn expose_text(&self) -> &str {
         &self.text
     }
@@ -88,65 +90,62 @@ impl fmt::Debug for SealingIdentity {
     }
 }
 
-/// Seals and unseals. The simulator's implementation is seeded.
+/// Encrypts and decrypts sealed values. The simulator uses a seeded implementation.
 pub trait Sealer: Send + Sync {
-    /// Makes a new identity: a server's, or an operator's recovery identity.
+    /// Generates an age identity, either for a server or as an operator's recovery identity.
     fn generate(&self) -> Result<SealingIdentity, SealError>;
 
-    /// Reads an identity from its text.
+    /// Parses an age identity.
     fn read_identity(&self, text: &str) -> Result<SealingIdentity, SealError>;
 
-    /// Encrypts to every recipient; each alone can open it.
+    /// Encrypts `plaintext` so that any one of the recipients can decrypt it.
     fn seal(&self, plaintext: &[u8], recipients: &[Recipient]) -> Result<Vec<u8>, SealError>;
 
-    /// Decrypts what was sealed to `identity`'s recipient.
+    /// Decrypts a value that was sealed to `identity`'s recipient.
     fn unseal(&self, sealed: &[u8], identity: &SealingIdentity) -> Result<Zeroizing<Vec<u8>>, SealError>;
 }
 
-/// Something could not be sealed or unsealed. Never holds plaintext or key bytes.
+/// An error from sealing or unsealing. It never contains plaintext or key bytes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// The text is no recipient.
-    #[error("`{text}` is not an age recipient: expected `age1` and 58 more characters, as `age-keygen` prints")]
+    /// The text is not a valid age recipient.
+    #[error("`{text}` is not an age recipient: expected `age1` followed by 58 characters, as printed by `age-keygen`")]
     BadRecipient {
-        /// What was given, cut.
+        /// The invalid input, truncated.
         text: String,
     },
-    /// A secret key was given where a public one belongs.
+    /// A secret key was supplied where a public key is expected.
     #[error(
-        "a secret key (AGE-SECRET-KEY-...) was given as a recipient: give the public `age1...` instead; `age-keygen -y` prints it"
+        "the recipient is a secret key (AGE-SECRET-KEY-...); supply the public key `age1...` instead (`age-keygen -y` prints it)"
     )]
     SecretAsRecipient,
-    /// The text is no identity.
+    /// The text is not a valid age identity.
     #[error("not an age identity: expected `AGE-SECRET-KEY-1...`")]
     BadIdentity,
     /// The number of recipients is out of bounds.
-    #[error("{count} recipients were given: between 1 and {RECIPIENTS_MAX} are possible")]
+    #[error("expected between 1 and {RECIPIENTS_MAX} age recipients, but got {count}")]
     RecipientCount {
-        /// How many.
         count: usize,
     },
-    /// A recipient was given twice.
-    #[error("recipient {0} was given twice")]
+    #[error("age recipient {0} is listed twice")]
     DuplicateRecipient(Recipient),
-    /// More bytes than anything that is sealed here.
-    #[error("{bytes} bytes are more than the {SEALED_BYTES_MAX} that can be sealed or unsealed")]
+    /// The value exceeds [`SEALED_BYTES_MAX`].
+    #[error("cannot seal or unseal {bytes} bytes: that is more than the limit of {SEALED_BYTES_MAX}")]
     TooLarge {
-        /// How many.
         bytes: usize,
     },
     /// The encryption failed.
-    #[error("the value could not be sealed")]
+    #[error("age encryption of the value failed")]
     NotSealed,
-    /// The value is sealed, but not to this identity.
-    #[error("the value is not sealed to {0}")]
+    /// The value was not encrypted to this identity.
+    #[error("the value is not sealed to the age recipient {0}")]
     NotForUs(Recipient),
-    /// The sealed value is damaged or no age file.
-    #[error("the sealed value is damaged, or it is no age file")]
+    /// The sealed value is corrupt or not in the age format.
+    #[error("the sealed value is damaged or is not in the age format")]
     Damaged,
 }
 
-/// Seals with the `age` crate, which draws from the operating system's randomness.
+/// A sealer that uses the `age` crate and the operating system's random number generator.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AgeSealer;
 
@@ -181,7 +180,8 @@ impl Sealer for AgeSealer {
             age::DecryptError::NoMatchingKeys => SealError::NotForUs(identity.recipient.clone()),
             _ => SealError::Damaged,
         })?;
-        // The plaintext is shorter than the file; with its room reserved, growing leaves no copy in freed memory.
+        // The plaintext is shorter than the ciphertext, so this buffer never reallocates and leaves no copy in freed
+        // memory.
         let mut plaintext = Zeroizing::new(Vec::with_capacity(sealed.len()));
         reader.take(SEALED_BYTES_MAX as u64).read_to_end(&mut plaintext).map_err(|_| SealError::Damaged)?;
         Ok(plaintext)
@@ -197,7 +197,8 @@ fn from_age(identity: &age::x25519::Identity) -> SealingIdentity {
     SealingIdentity { text, recipient: Recipient(identity.to_public().to_string().into()) }
 }
 
-/// Refuses what no sealer seals: no, too many or repeated recipients, and too many bytes.
+/// Checks the limits that apply to every sealer. Fails if the recipients are empty, too many or duplicated, or if the
+/// plaintext is too large.
 pub fn check_sealable(plaintext: &[u8], recipients: &[Recipient]) -> Result<(), SealError> {
     check_recipients(recipients)?;
     check_size(plaintext)

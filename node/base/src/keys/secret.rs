@@ -1,33 +1,33 @@
-//! A private key as bytes, and the port that makes keys. The bytes are wiped when dropped, never printed, never serialised.
+//! The private key type and the trait that generates keys. Key bytes are zeroized on drop, and are never printed or
+//! serialized.
 
 use std::{fmt, sync::Arc};
 
 use carrack_authority::key::{KeyKind, Signer};
 use zeroize::Zeroizing;
 
-/// A private key of a known kind, as PKCS#8 DER (RFC 5208). Wiped when dropped; `Debug` prints `...`.
+/// A private key of a known type, as PKCS#8 DER (RFC 5208). It is zeroized on drop and redacted in `Debug` output.
 pub struct SecretKey {
     kind: KeyKind,
     pkcs8: Zeroizing<Vec<u8>>,
 }
 
 impl SecretKey {
-    /// Takes over the PKCS#8 DER of a key whose kind the caller has checked. Untrusted bytes: use [`KeyMaker::import`].
+    /// Wraps a PKCS#8 DER key whose type the caller has already checked. Use [`KeyMaker::import`] for untrusted input.
     pub fn from_checked_pkcs8(kind: KeyKind, pkcs8: Zeroizing<Vec<u8>>) -> Self {
         Self { kind, pkcs8 }
     }
 
-    /// The kind of the key.
     pub fn kind(&self) -> KeyKind {
         self.kind
     }
 
-    /// The PKCS#8 DER. Whoever copies it wipes the copy.
+    /// Returns the PKCS#8 DER bytes. The caller must zeroize any copy.
     pub fn expose_pkcs8(&self) -> &[u8] {
         &self.pkcs8
     }
 
-    /// The key as a PEM block `PRIVATE KEY` that ends in a newline.
+    /// Encodes the key as a `PRIVATE KEY` PEM block with a trailing newline.
     pub fn to_pem(&self) -> Zeroizing<String> {
         let body = Zeroizing::new(base64::Engine::encode(&base64::prelude::BASE64_STANDARD, &*self.pkcs8));
         let mut pem = Zeroizing::new(String::with_capacity(body.len() + body.len() / PEM_LINE_BYTES + PEM_FRAME_BYTES));
@@ -52,50 +52,49 @@ impl fmt::Debug for SecretKey {
 
 /// The length of a PEM line (RFC 7468 section 2).
 const PEM_LINE_BYTES: usize = 64;
-/// Room for the two framing lines and their newlines, so that the buffer never moves and leaves a copy behind.
+/// Capacity for the BEGIN and END lines and their newlines, so that the buffer never reallocates and leaves a copy of
+/// the key in freed memory.
 const PEM_FRAME_BYTES: usize = 64;
 
-/// Makes, reads and uses private keys. The simulator's implementation is seeded and signs deterministically.
+/// Generates and imports private keys, and creates signers for them. The simulator's implementation is seeded and signs
+/// deterministically.
 pub trait KeyMaker: Send + Sync {
-    /// Makes a new key.
+    /// Generates a new private key.
     fn make(&self, kind: KeyKind) -> Result<SecretKey, KeyError>;
 
-    /// Reads a private key from PEM: PKCS#8, or the older SEC 1 (RFC 5915) and PKCS#1 forms.
+    /// Parses a PEM private key: PKCS#8, or the older SEC 1 (RFC 5915) and PKCS#1 formats.
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError>;
 
-    /// The signer of a key.
+    /// Creates a signer for `key`.
     fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError>;
 }
 
-/// A key could not be made, read or used. Never holds key bytes.
+/// An error from generating, parsing or using a private key. It never contains key bytes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The cryptographic library refused to make a key.
-    #[error("no {kind} key could be made: the cryptographic library refused")]
+    /// The cryptographic library failed to generate a key.
+    #[error("cannot generate the {kind} key: the cryptographic library returned an error")]
     NotMade {
-        /// The kind that was asked for.
         kind: KeyKind,
     },
     /// The text has no PEM block with a private key.
-    #[error("no private key was found: expected one PEM block PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY")]
+    #[error("no private key found: expected a PEM block labeled PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY")]
     NoPem,
-    /// The PEM text is larger than any accepted key.
-    #[error("the private key has {bytes} bytes of PEM, at most {bytes_max} are read")]
+    /// The PEM text is larger than any supported key.
+    #[error("the private key PEM has {bytes} bytes, and the limit is {bytes_max}")]
     TooLarge {
-        /// Its length.
         bytes: usize,
-        /// The limit.
         bytes_max: usize,
     },
-    /// The key is damaged or of a kind that is not accepted.
+    /// The key is corrupt or has an unsupported type.
     #[error(
-        "the private key is damaged or of a kind that is not accepted; accepted are EC P-256 and P-384, Ed25519, RSA 2048, 3072 and 4096"
+        "the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, and RSA 2048, 3072 and 4096"
     )]
     NotAccepted,
-    /// The key's bytes are not those of its kind.
-    #[error("the stored {kind} key is damaged: it does not decode as that kind")]
+    /// The key's bytes do not decode as its declared key type.
+    #[error("the stored {kind} key is damaged: it cannot be decoded as that key type")]
     Damaged {
-        /// The kind that the key should have.
+        /// The expected key type.
         kind: KeyKind,
     },
 }

@@ -1,9 +1,10 @@
-//! Serials of certificates: 159 random bits, so that nobody can prepare a certificate for the next one (RFC 5280 section 4.1.2.2 allows 20 bytes).
+//! Generates certificate serial numbers. Each has 159 random bits, so an attacker cannot predict the next serial and
+//! prepare a certificate for it. RFC 5280 section 4.1.2.2 allows 20 bytes.
 
 use carrack_authority::id::Serial;
 use carrack_raft::ports::Entropy;
 
-/// A serial that no other certificate has.
+/// Generates a random serial number that is unique in practice.
 pub fn random_serial(entropy: &dyn Entropy) -> Serial {
     let mut bytes = [0; 20];
     entropy.fill(&mut bytes);

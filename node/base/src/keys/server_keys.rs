@@ -1,5 +1,5 @@
-//! The keys of one server and their life: pending while a certificate is asked for, active once it is there, deleted when
-//! retired. Each step may be repeated after a crash.
+//! Manages the lifecycle of a server's private keys. A key is pending while its certificate is being requested, active
+//! once the certificate is issued, and deleted when it is retired. Each step is safe to repeat after a crash.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,89 +18,87 @@ use super::{
     store::{KeySlot, KeyStore, KeyStoreError},
 };
 
-/// The keys of this server, in its key store.
+/// This server's private keys, backed by its key store.
 pub struct ServerKeys {
     store: Arc<dyn KeyStore>,
     maker: Arc<dyn KeyMaker>,
     sealer: Arc<dyn Sealer>,
 }
 
-/// This server's certificate with its key: what it shows to its peers.
+/// The TLS certificate and private key with which this server authenticates to its peers.
 #[derive(Debug)]
 pub struct ServerCredential {
-    /// The private key.
     pub key: SecretKey,
-    /// The certificate and the server CA's certificates, as PEM, in the order in which they are served.
+    /// The server's certificate and the server CA's certificates as PEM, in the order in which they are presented.
     pub chain_pem: String,
 }
 
-/// The keys of this server could not be used.
+/// An error from loading, storing or using this server's keys.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerKeysError {
-    /// The key store failed.
-    #[error("the key store failed")]
+    #[error("a key store operation failed")]
     Store(#[from] KeyStoreError),
-    /// A key could not be made or read.
+    /// A key could not be generated or parsed.
     #[error("the key in {slot} cannot be used")]
     Key {
-        /// Which.
         slot: KeySlot,
-        /// Why.
         source: KeyError,
     },
-    /// The sealing key could not be made or read.
+    /// The sealing key could not be generated or parsed.
     #[error("the key in {} cannot be used", KeySlot::Sealing)]
     Sealing(#[source] SealError),
-    /// A text could not be sealed, or is not for this server.
-    #[error("a sealed text cannot be used")]
+    /// A secret could not be sealed, or is not sealed to this server.
+    #[error("cannot seal or unseal a secret")]
     Text(#[source] SealError),
-    /// A file is not text.
-    #[error("{slot} is damaged: it is not text")]
+    /// A key file is not valid UTF-8.
+    #[error("{slot} is damaged: it is not valid UTF-8")]
     NotText {
-        /// Which.
         slot: KeySlot,
     },
-    /// The certificate cannot be read.
-    #[error("{} is damaged: it does not begin with a certificate in PEM", KeySlot::ServerCertificate)]
+    /// The server certificate cannot be parsed.
+    #[error("{} is damaged: it does not begin with a certificate in PEM format", KeySlot::ServerCertificate)]
     BadCertificate,
-    /// No key belongs to the certificate.
+    /// Neither the active nor the pending server key matches the server certificate.
     #[error(
-        "neither server.key nor server.pending.key belongs to the certificate in server.pem: restore the missing key; if it is lost, and `carrack status` on another server shows a leader, remove this server there with `carrack members remove`, and join it anew with an empty data directory once that has said that it is removed"
+        "neither server.key nor server.pending.key matches the certificate in server.pem; restore the missing key. If the key is lost and `carrack status` on another server shows a leader, run `carrack members remove` there to remove this server, wait until the command confirms the removal, and then rejoin with an empty data directory"
     )]
     NoKeyForCertificate,
-    /// A certificate came for an issuer key that is not here.
+    /// An issuer certificate was issued for a key that this server does not have.
     #[error("the certificate is for issuer key {wanted}, but the pending key is {pending}")]
     OtherIssuer {
-        /// The key of the certificate.
+        /// The ID of the key in the certificate.
         wanted: KeyId,
-        /// The key that waits for one; `none` if there is none.
+        /// The ID of the pending issuer key, or `none` if there is no pending key.
         pending: String,
     },
 }
 
 impl ServerKeys {
-    /// The keys in `store`, made and read by `maker` and `sealer`.
+    /// Wraps `store`. `maker` and `sealer` generate and parse the keys in it.
     pub fn new(store: Arc<dyn KeyStore>, maker: Arc<dyn KeyMaker>, sealer: Arc<dyn Sealer>) -> Self {
         Self { store, maker, sealer }
     }
 
-    /// The key that waits for a server certificate: the one already there if it is of this kind, else a new one.
+    /// Returns the pending key for a server certificate request. Reuses the existing pending key if it has this type,
+    /// and otherwise generates a new one.
     pub fn pending_server_key(&self, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
         self.pending(KeySlot::ServerPending, kind)
     }
 
-    /// Makes the pending key the active one, with the chain that was issued for it. Repeating it is success.
+    /// Promotes the pending server key to the active key, and stores the certificate chain that was issued for it.
+    /// Idempotent.
     pub fn activate_server(&self, chain_pem: &str) -> Result<ServerCredential, ServerKeysError> {
         let spki = first_public_key(chain_pem)?;
         if !self.holds(KeySlot::ServerPending, &spki)? && !self.holds(KeySlot::Server, &spki)? {
             return Err(ServerKeysError::NoKeyForCertificate);
         }
-        // The certificate goes first: `server` finishes the step from there if a crash parts the two.
+        // Write the certificate before renaming the key. After a crash between the two steps, `server` completes the
+        // rename.
         self.store.write(KeySlot::ServerCertificate, chain_pem.as_bytes())?;
         self.server()?.ok_or(ServerKeysError::NoKeyForCertificate)
     }
 
-    /// The active certificate and key, or `None` before the first certificate.
+    /// Returns the active server certificate and key, or `None` if no certificate has been issued yet.
     pub fn server(&self) -> Result<Option<ServerCredential>, ServerKeysError> {
         let Some(chain_pem) = self.text(KeySlot::ServerCertificate)? else { return Ok(None) };
         let chain_pem = chain_pem.to_string();
@@ -115,13 +113,13 @@ impl ServerKeys {
         Ok(Some(ServerCredential { key, chain_pem }))
     }
 
-    /// A new key that waits for an issuer certificate, in the place of any that has waited before: that one may have had its
-    /// certificate, and have missed the whole life of it. No issuer key is certified twice.
+    /// Generates a new pending issuer key, replacing any earlier one. The earlier key may already have had a
+    /// certificate that expired without this server noticing, and an issuer key must never be certified twice.
     pub fn new_issuer_key(&self, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
         self.make(KeySlot::IssuerPending, kind)
     }
 
-    /// Makes the pending issuer key an active one, because the certificate for `id` is in the state. Repeating it is success.
+    /// Activates the pending issuer key once the certificate for `id` is in the replicated state. Idempotent.
     pub fn activate_issuer(&self, id: KeyId) -> Result<SecretKey, ServerKeysError> {
         if let Some(key) = self.issuer(id)? {
             return Ok(key);
@@ -138,18 +136,18 @@ impl ServerKeys {
         self.issuer(id)?.ok_or_else(|| KeyStoreError::Missing { slot: KeySlot::Issuer(id) }.into())
     }
 
-    /// An active issuer key.
+    /// Loads the active issuer key with this ID.
     pub fn issuer(&self, id: KeyId) -> Result<Option<SecretKey>, ServerKeysError> {
         self.key(KeySlot::Issuer(id))
     }
 
-    /// The ids of the active issuer keys, in order.
+    /// Returns the sorted IDs of the active issuer keys.
     pub fn issuers(&self) -> Result<Vec<KeyId>, ServerKeysError> {
         let slots = self.store.list()?;
         Ok(slots.into_iter().filter_map(|slot| if let KeySlot::Issuer(id) = slot { Some(id) } else { None }).collect())
     }
 
-    /// The ids of every issuer key that is here: the active ones, and the one that waits for its certificate.
+    /// Returns the IDs of all issuer keys on this server, both active and pending.
     pub fn held_issuers(&self) -> Result<BTreeSet<KeyId>, ServerKeysError> {
         let mut held: BTreeSet<KeyId> = self.issuers()?.into_iter().collect();
         if let Some(key) = self.key(KeySlot::IssuerPending)? {
@@ -158,17 +156,18 @@ impl ServerKeys {
         Ok(held)
     }
 
-    /// Deletes the key of a retired issuer. Success if it is gone already.
+    /// Deletes the key of a retired issuer. Idempotent.
     pub fn delete_issuer(&self, id: KeyId) -> Result<(), ServerKeysError> {
         Ok(self.store.delete(KeySlot::Issuer(id))?)
     }
 
-    /// The key of JWT-SVIDs that is being published: the one already there if it is of this kind, else a new one.
+    /// Returns the pending JWT-SVID signing key, which is waiting to be published. Reuses the existing pending key if
+    /// it has this type, and otherwise generates a new one.
     pub fn pending_jwt_key(&self, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
         self.pending(KeySlot::JwtPending, kind)
     }
 
-    /// Keeps that key, because it is published. Repeating it is success.
+    /// Activates the pending JWT-SVID signing key once it has been published. Idempotent.
     pub fn activate_jwt_key(&self, id: KeyId) -> Result<(), ServerKeysError> {
         match self.jwt_key(id)? {
             Some(_) => Ok(()),
@@ -176,23 +175,23 @@ impl ServerKeys {
         }
     }
 
-    /// A published key of JWT-SVIDs.
+    /// Loads the published JWT-SVID signing key with this ID.
     pub fn jwt_key(&self, id: KeyId) -> Result<Option<SecretKey>, ServerKeysError> {
         self.key(KeySlot::Jwt(id))
     }
 
-    /// The ids of all of them that are here.
+    /// Returns the IDs of the published JWT-SVID signing keys on this server.
     pub fn jwt_keys(&self) -> Result<Vec<KeyId>, ServerKeysError> {
         let slots = self.store.list()?;
         Ok(slots.into_iter().filter_map(|slot| if let KeySlot::Jwt(id) = slot { Some(id) } else { None }).collect())
     }
 
-    /// Deletes one of them. Success if it is gone already.
+    /// Deletes a published JWT-SVID signing key. Idempotent.
     pub fn delete_jwt_key(&self, id: KeyId) -> Result<(), ServerKeysError> {
         Ok(self.store.delete(KeySlot::Jwt(id))?)
     }
 
-    /// This server's sealing identity, made at the first call.
+    /// Returns this server's sealing identity, generating it on first use.
     pub fn sealing(&self) -> Result<SealingIdentity, ServerKeysError> {
         if let Some(text) = self.text(KeySlot::Sealing)? {
             return self.sealer.read_identity(text.trim()).map_err(ServerKeysError::Sealing);
@@ -203,39 +202,41 @@ impl ServerKeys {
         Ok(identity)
     }
 
-    /// Seals a text to these servers.
+    /// Encrypts a secret to the given servers' age recipients.
     pub fn seal_text(&self, text: &str, recipients: Vec<String>) -> Result<SealedText, ServerKeysError> {
         SealedText::seal(&*self.sealer, text, recipients).map_err(ServerKeysError::Text)
     }
 
-    /// Reads a text that was sealed to this server.
+    /// Decrypts a secret that was sealed to this server.
     pub fn unseal_text(&self, sealed: &SealedText) -> Result<Zeroizing<String>, ServerKeysError> {
         sealed.unseal(&*self.sealer, &self.sealing()?).map_err(ServerKeysError::Text)
     }
 
-    /// Keeps the text of the token with which this server's datacenter joins the primary. It survives a crash until it is used.
+    /// Stores the federation token with which this server's datacenter joins the primary. The token is kept on disk
+    /// until it is used, so that it survives a crash.
     pub fn keep_federation_token(&self, text: &str) -> Result<(), ServerKeysError> {
         Ok(self.store.write(KeySlot::FederationToken, text.as_bytes())?)
     }
 
-    /// The text of that token, while it is not used.
+    /// Returns the stored federation token, or `None` if there is no unused token.
     pub fn federation_token(&self) -> Result<Option<Zeroizing<String>>, ServerKeysError> {
         self.text(KeySlot::FederationToken)
     }
 
-    /// Forgets that token. Success if it is gone already.
+    /// Deletes the stored federation token. Idempotent.
     pub fn forget_federation_token(&self) -> Result<(), ServerKeysError> {
         Ok(self.store.delete(KeySlot::FederationToken)?)
     }
 
-    /// The signer of a key of this server.
+    /// Creates a signer for one of this server's keys.
     pub fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
         self.maker.signer(key)
     }
 
     fn pending(&self, slot: KeySlot, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
         let Some(key) = self.key(slot)?.filter(|key| key.kind() == kind) else { return self.make(slot, kind) };
-        // A write that failed at its last step may have left it in the operating system alone; from here on it is relied upon.
+        // An earlier write may have failed at its final fsync and left the key only in the page cache. Write the key
+        // again, because the caller relies on it being durable.
         self.store.write(slot, key.to_pem().as_bytes())?;
         Ok(key)
     }

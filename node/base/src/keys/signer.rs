@@ -18,7 +18,7 @@ pub struct SoftwareSigner {
 }
 
 impl SoftwareSigner {
-    /// The signer of `key`.
+    /// Creates a signer for `key`.
     pub fn new(key: &SecretKey) -> Result<Self, KeyError> {
         let kind = key.kind();
         let pair = KeyPair::from_pkcs8(kind, key.expose_pkcs8()).ok_or(KeyError::Damaged { kind })?;
@@ -28,7 +28,7 @@ impl SoftwareSigner {
     }
 
     fn refusal(&self) -> SignerError {
-        let reason = "the cryptographic library refused".into();
+        let reason = "the cryptographic library returned an error".into();
         SignerError { kind: self.public_key.kind, id: self.public_key.id, reason }
     }
 }

@@ -1,5 +1,5 @@
-//! Where key bytes are kept: the port, and its adapter in memory for tests and the simulator. What a slot means is
-//! `server_keys`'s business; here it has a name and bytes.
+//! The key storage trait, and an in-memory implementation for tests and the simulator. A store only maps slot names to
+//! bytes; `server_keys` interprets the contents.
 
 mod file;
 
@@ -9,33 +9,35 @@ use carrack_authority::id::KeyId;
 pub use file::FileKeyStore;
 use zeroize::Zeroizing;
 
-/// The most bytes of one file here: an RSA 4096 key takes 3.3 KiB, a server's certificate chain less than 10 KiB.
+/// Maximum size of a file in the key store. An RSA 4096 key takes 3.3 KiB, and a server's certificate chain less than
+/// 10 KiB.
 pub const KEY_FILE_BYTES_MAX: usize = 64 * 1024;
 
-/// What is kept, each in a file of its own.
+/// A named entry in the key store. Each slot is stored in its own file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeySlot {
     /// `server.key`: the key of the certificate in [`KeySlot::ServerCertificate`].
     Server,
-    /// `server.pem`: this server's certificate and its CA's root, as served. Not secret.
+    /// `server.pem`: this server's certificate and the server CA's root, as presented to peers. Not secret.
     ServerCertificate,
-    /// `server.pending.key`: the key of a server certificate that was asked for.
+    /// `server.pending.key`: the key for a server certificate that has been requested.
     ServerPending,
     /// `issuer-<key id>.key`: the key of an issuer whose certificate is in the replicated state.
     Issuer(KeyId),
-    /// `issuer.pending.key`: the key of an issuer certificate that was asked for.
+    /// `issuer.pending.key`: the key for an issuer certificate that has been requested.
     IssuerPending,
-    /// `jwt-<key id>.key`: a published key by which this server signs JWT-SVIDs.
+    /// `jwt-<key id>.key`: a published key that this server uses to sign JWT-SVIDs.
     Jwt(KeyId),
-    /// `jwt.pending.key`: the one that is being published.
+    /// `jwt.pending.key`: the JWT-SVID signing key that is waiting to be published.
     JwtPending,
-    /// `sealing.key`: the age identity that opens what is sealed to this server.
+    /// `sealing.key`: the age identity that decrypts values sealed to this server.
     Sealing,
-    /// `federation.token`: the token with which this server's new datacenter joins the primary, until it has.
+    /// `federation.token`: the token with which this server's new datacenter joins the primary. It is deleted after the
+    /// join.
     FederationToken,
-    /// `agent.key`: the key by which the servers know this host's agent.
+    /// `agent.key`: the key with which this host's agent authenticates to the servers.
     Agent,
-    /// `agent.pem`: its certificate, as shown. Not secret.
+    /// `agent.pem`: the certificate that the agent presents to the servers. Not secret.
     AgentCertificate,
 }
 
@@ -57,7 +59,7 @@ impl fmt::Display for KeySlot {
     }
 }
 
-/// A file name that is no slot's.
+/// A file name that does not match any key slot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not the name of a key file")]
 pub struct UnknownSlot(pub String);
@@ -86,67 +88,61 @@ impl FromStr for KeySlot {
     }
 }
 
-/// Keeps key bytes durably: when a call has returned, its effect survives a crash; a crash inside leaves the old or the new.
+/// Durable, atomic storage for key bytes. Once a call returns, its effect survives a crash. A crash during a call
+/// leaves either the old or the new contents.
 pub trait KeyStore: Send + Sync {
-    /// The bytes of a slot, or `None` if it is empty.
+    /// Returns the contents of a slot, or `None` if it is empty.
     fn read(&self, slot: KeySlot) -> Result<Option<Zeroizing<Vec<u8>>>, KeyStoreError>;
 
-    /// Fills a slot, replacing what was there.
+    /// Writes a slot, replacing any previous contents.
     fn write(&self, slot: KeySlot, bytes: &[u8]) -> Result<(), KeyStoreError>;
 
-    /// Moves the bytes of `from` to `to`, replacing what was there.
+    /// Moves the contents of `from` to `to`, replacing any previous contents.
     fn rename(&self, from: KeySlot, to: KeySlot) -> Result<(), KeyStoreError>;
 
-    /// Empties a slot; success if it is empty already.
+    /// Empties a slot. Idempotent.
     fn delete(&self, slot: KeySlot) -> Result<(), KeyStoreError>;
 
-    /// The slots that are filled, in order.
+    /// Returns the non-empty slots in sorted order.
     fn list(&self) -> Result<Vec<KeySlot>, KeyStoreError>;
 }
 
-/// A key store could not do what was asked. Never holds key bytes.
+/// An error from a key store operation. It never contains key bytes.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyStoreError {
-    /// Others than the owner can read a secret.
+    /// A key file or the key directory is accessible to users other than its owner.
     #[error(
-        "{path} has mode {mode:04o}: others than its owner can reach the keys; treat them as known to others, or run `chmod {wanted:o} {path}` if nobody else is on this machine",
+        "{path} has mode {mode:04o}, so users other than its owner can access the keys; treat the keys as compromised, or run `chmod {wanted:o} {path}` if no one else uses this machine",
         path = path.display()
     )]
     Exposed {
-        /// The file or directory.
         path: PathBuf,
-        /// Its mode.
         mode: u32,
-        /// The mode it should have.
+        /// The required mode.
         wanted: u32,
     },
-    /// The file is larger than anything that is written here.
-    #[error("{path} has more than {bytes_max} bytes: it is not a key file of carrack", path = path.display())]
+    /// The file is larger than any file that the key store writes.
+    #[error("{path} has more than {bytes_max} bytes, so it is not a key file written by carrack", path = path.display())]
     TooLarge {
-        /// The file.
         path: PathBuf,
-        /// The limit.
         bytes_max: usize,
     },
-    /// The operating system failed.
+    /// A file system operation failed.
     #[error("cannot {what} {path}", path = path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// What the operating system said.
         source: io::Error,
     },
-    /// A slot that should be filled is empty.
-    #[error("there is no {slot} in the key store")]
+    /// A required slot is empty.
+    #[error("{slot} is missing from the key store")]
     Missing {
-        /// The empty slot.
         slot: KeySlot,
     },
 }
 
-/// Keeps keys in memory: for tests and the simulator.
+/// An in-memory key store for tests and the simulator.
 #[derive(Default)]
 pub struct MemoryKeyStore {
     slots: Mutex<BTreeMap<KeySlot, Zeroizing<Vec<u8>>>>,

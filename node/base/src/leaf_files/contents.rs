@@ -1,4 +1,4 @@
-//! What is in the files: one leaf with everything that a program needs beside it, in each form that one takes.
+//! Builds the contents of the certificate files: the leaf, its key, its chain and the roots, in each supported format.
 
 use carrack_authority::{key::Der, spiffe::Name, time::Timestamp, x509::pem::encode_certificates};
 use zeroize::Zeroizing;
@@ -6,52 +6,50 @@ use zeroize::Zeroizing;
 use super::pkcs12::{self, Pkcs12Error};
 use crate::keys::secret::SecretKey;
 
-/// The issuers between the leaf and a root.
+/// Name of the file with the intermediate certificates between the leaf and a root.
 pub const CHAIN: &str = "chain.pem";
-/// The roots to trust.
+/// Name of the file with the trusted roots.
 pub const ROOTS: &str = "roots.pem";
 
-/// A leaf with its key, and the roots of the moment.
+/// A leaf certificate with its private key, its chain and the current trusted roots.
 #[derive(Debug)]
 pub struct Contents {
-    /// Its private key.
     pub key: SecretKey,
-    /// The leaf.
     pub leaf: Der,
-    /// What stands between it and a root.
+    /// The intermediate certificates between the leaf and a root.
     pub chain: Vec<Der>,
-    /// The roots to trust.
     pub roots: Vec<Der>,
-    /// The last second of the leaf.
+    /// The expiry time of the leaf (inclusive).
     pub not_after: Timestamp,
 }
 
-/// A file by its name. It may hold a key, and is wiped.
+/// A file name and the file's contents. The contents are zeroized on drop, because they may include a private key.
 pub(super) type NamedFile = (String, Zeroizing<Vec<u8>>);
 
-/// The beginning of the names of a service's files. Two services have the names of files that stand beside those of every leaf.
+/// Returns the base name of a service's files. Services named `chain` or `roots` get the suffix `.leaf`, so that their
+/// files do not collide with `chain.pem` and `roots.pem`.
 fn stem(service: &Name) -> String {
     let stem = service.as_str().replace('/', ".");
     if [CHAIN, ROOTS].contains(&&*format!("{stem}.pem")) { format!("{stem}.leaf") } else { stem }
 }
 
-/// The file with the leaf and its issuers.
+/// Returns the name of the file with the service's leaf certificate and its chain.
 pub fn leaf_file(service: &Name) -> String {
     format!("{}.pem", stem(service))
 }
 
-/// The file with the key.
+/// Returns the name of the file with the service's private key.
 pub fn key_file(service: &Name) -> String {
     format!("{}.key", stem(service))
 }
 
-/// A copy of a key, which is wiped as the first one is.
+/// Clones a private key. The clone is also zeroized on drop.
 pub fn copy_of(key: &SecretKey) -> SecretKey {
     SecretKey::from_checked_pkcs8(key.kind(), Zeroizing::new(key.expose_pkcs8().to_vec()))
 }
 
 impl Contents {
-    /// The files of a service, named as `carrack leaf get` does.
+    /// Encodes a service's files, with the same names that `carrack leaf get` uses.
     pub(super) fn files(&self, service: &Name, password: Option<&str>) -> Result<Vec<NamedFile>, Pkcs12Error> {
         let bytes = |text: String| Zeroizing::new(text.into_bytes());
         let served = encode_certificates(std::iter::once(&self.leaf).chain(&self.chain));

@@ -1,5 +1,6 @@
-//! A directory whose files change all at once, as Kubernetes changes its volumes: each generation is a directory of its own, one link leads to
-//! the one that counts and is renamed over, and the names that programs know lead through that link.
+//! Updates all files in a directory atomically, in the same way as Kubernetes updates volumes. Each generation of the
+//! files is a subdirectory. The `..data` symlink points to the current generation and is replaced with a rename. The
+//! file names that programs open are symlinks through `..data`.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -10,40 +11,37 @@ use std::{
 
 use super::{contents::NamedFile, permissions::Access};
 
-/// The link to the generation that counts. Kubernetes has given it this name.
+/// Name of the symlink to the current generation. Kubernetes uses the same name.
 const CURRENT: &str = "..data";
-/// How the directories of generations are called, before their number.
+/// Prefix of a generation directory's name. The generation number follows it.
 const GENERATION: &str = "..";
-/// What is made before it takes its place.
+/// Name of the temporary symlink that is created and then renamed into place.
 const NEW: &str = "..new";
-/// The name of a key ends so.
+/// Suffix of a private key's file name.
 const KEY_END: &str = ".key";
 
-/// Files could not be written.
+/// An error from writing the certificate files.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    /// The system refused.
+    /// A file system operation failed.
     #[error("cannot {action} {path}")]
     Io {
-        /// What was tried.
+        /// The failed operation, as a verb phrase.
         action: &'static str,
-        /// Where.
         path: PathBuf,
-        /// The system's reason.
         #[source]
         source: io::Error,
     },
-    /// Another process keeps files there.
-    #[error("another process keeps files in {0}: give each service and each process a directory of its own")]
+    /// Another process manages certificate files in the directory.
+    #[error("another process manages the certificate files in {0}; use a separate directory for each service and each process")]
     InUse(PathBuf),
-    /// The files of another service are there.
+    /// The directory contains another service's files.
     #[error(
-        "{directory} holds the files of another service ({key}): give each service a directory of its own, or empty this one"
+        "{directory} contains the files of another service ({key}); use a separate directory for each service, or empty this directory"
     )]
     OfAnother {
-        /// The directory.
         directory: PathBuf,
-        /// The other one's key.
+        /// The name of the other service's key file.
         key: String,
     },
 }
@@ -52,32 +50,34 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesE
     move |source| FilesError::Io { action, path: path.into(), source }
 }
 
-/// A directory that one process keeps.
+/// An output directory that this process has locked and manages exclusively.
 #[derive(Debug)]
 pub(super) struct KeptDirectory {
     path: PathBuf,
     access: Access,
-    /// The directory itself, locked: whoever else would keep files there is refused.
+    /// The open directory. Its exclusive lock stops other processes from managing files there.
     held: File,
 }
 
-/// Takes a directory into which somebody writes once, unless a process keeps files there. `None`: there is none yet, or it cannot be read.
+/// Takes a shared lock on a directory for a one-time write. Fails if another process manages the files there. Returns
+/// `None` if the directory does not exist yet or cannot be opened.
 pub fn unkept(path: &Path) -> Result<Option<File>, FilesError> {
     let Ok(held) = File::open(path) else { return Ok(None) };
-    // Shared with others who do the same.
+    // The lock is shared, so that one-time writers do not exclude each other.
     match held.try_lock_shared() {
         Err(fs::TryLockError::WouldBlock) => Err(FilesError::InUse(path.into())),
-        // A file system without locks has none that is held.
+        // If the file system does not support locks, no other process can hold one either.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(Some(held)),
     }
 }
 
 impl KeptDirectory {
-    /// Takes a directory; one that is missing is made, for the owner of the files. One that is there keeps its owner and mode.
+    /// Opens and locks a directory. A missing directory is created and assigned to the owner of the files. An existing
+    /// directory keeps its owner and mode.
     pub(super) fn open(path: &Path, access: &Access) -> Result<Self, FilesError> {
         if !path.is_dir() {
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-            parent.map_or(Ok(()), fs::create_dir_all).map_err(failed("make the directory above", path))?;
+            parent.map_or(Ok(()), fs::create_dir_all).map_err(failed("create the parent directory of", path))?;
             make_directory(path, access)?;
         }
         let held = File::open(path).map_err(failed("open", path))?;
@@ -88,14 +88,15 @@ impl KeptDirectory {
         }
     }
 
-    /// Puts all files in place at once. Those of before are there until [`Self::forget_former`].
+    /// Atomically replaces all files. The previous generation remains until [`Self::forget_former`] is called.
     pub(super) fn put(&self, files: &[NamedFile]) -> Result<(), FilesError> {
-        // What is left of a try for which there was no room would take more of it each time.
+        // Remove the leftovers of failed attempts first. Otherwise each retry on a full disk would use more space.
         self.forget_former()?;
         let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
         self.refuse_others(&names)?;
         self.take_over_plain_files(&names)?;
-        // A name that is new leads nowhere until the generation counts: all of them appear together.
+        // The symlink for a new file name dangles until the new generation becomes current, so all files appear at the
+        // same time.
         for name in &names {
             self.link(name, &Path::new(CURRENT).join(name))?;
         }
@@ -107,9 +108,9 @@ impl KeptDirectory {
         self.make_current(&generation)
     }
 
-    /// Removes the generations that count no more, and the names that lead nowhere.
+    /// Removes all generations except the current one, and the dangling symlinks into it.
     pub(super) fn forget_former(&self) -> Result<(), FilesError> {
-        // There is none before the first time.
+        // The `..data` symlink does not exist before the first write.
         let current = fs::read_link(self.path.join(CURRENT)).ok();
         for name in self.names()? {
             let path = self.path.join(&name);
@@ -127,15 +128,15 @@ impl KeptDirectory {
         Ok(entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
-    /// Two services would take `chain.pem` from each other.
+    /// Fails if the directory contains another service's key. Two services would overwrite each other's `chain.pem`.
     fn refuse_others(&self, names: &[&str]) -> Result<(), FilesError> {
         let is_other = |name: &String| name.ends_with(KEY_END) && !names.contains(&name.as_str());
         let other = self.names()?.into_iter().filter(is_other).find(|name| is_ours(&self.path.join(name)));
         other.map_or(Ok(()), |key| Err(FilesError::OfAnother { directory: self.path.clone(), key }))
     }
 
-    /// Files that `carrack leaf get` has written become a generation as they are, before a link takes the place of each: no reader meets an old
-    /// one beside a new one.
+    /// Hard-links the regular files written by `carrack leaf get` into a generation, before each is replaced with a
+    /// symlink. This ensures that a reader never sees a mix of old and new files.
     fn take_over_plain_files(&self, names: &[&str]) -> Result<(), FilesError> {
         let is_plain = |name: &&&str| fs::symlink_metadata(self.path.join(name)).is_ok_and(|found| found.is_file());
         if names.iter().find(is_plain).is_none() {
@@ -145,14 +146,15 @@ impl KeptDirectory {
         for name in names {
             let (from, to) = (self.path.join(name), generation.join(name));
             match fs::canonicalize(&from).and_then(|from| fs::hard_link(from, &to)) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("take over", &from)(error)),
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("create a hard link to", &from)(error)),
                 Ok(()) | Err(_) => {}
             }
         }
         self.make_current(&generation)
     }
 
-    /// A new directory beside the others. A number that is taken is of a process that was ended while it wrote.
+    /// Creates the next generation directory. It skips existing numbers, which a process that was killed during a write
+    /// may have left.
     fn make_generation(&self) -> Result<PathBuf, FilesError> {
         let last = self.names()?.iter().filter_map(|name| number_of(name)).max().unwrap_or_default();
         let path = self.path.join(format!("{GENERATION}{}", last.saturating_add(1)));
@@ -175,7 +177,7 @@ impl KeptDirectory {
         self.held.sync_all().map_err(failed("sync", &self.path))
     }
 
-    /// Makes a name lead to a target, whatever is there now.
+    /// Atomically makes `name` a symlink to `target`, replacing any existing file.
     fn link(&self, name: &str, target: &Path) -> Result<(), FilesError> {
         let (path, new) = (self.path.join(name), self.path.join(NEW));
         if fs::read_link(&path).is_ok_and(|found| found == target) {
@@ -185,25 +187,25 @@ impl KeptDirectory {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &new)(error)),
             Ok(()) | Err(_) => {}
         }
-        symlink(target, &new).and_then(|()| fs::rename(&new, &path)).map_err(failed("put in place", &path))
+        symlink(target, &new).and_then(|()| fs::rename(&new, &path)).map_err(failed("create the symlink", &path))
     }
 }
 
 fn make_directory(path: &Path, access: &Access) -> Result<(), FilesError> {
-    DirBuilder::new().mode(0o700).create(path).map_err(failed("make the directory", path))?;
+    DirBuilder::new().mode(0o700).create(path).map_err(failed("create the directory", path))?;
     let opened = access.hand_over(path).and_then(|()| {
-        // The system takes bits away from what is asked for when it is made.
+        // Set the mode explicitly, because the umask restricts the mode that is passed at creation.
         fs::set_permissions(path, Permissions::from_mode(access.of_directory()))
     });
-    opened.map_err(failed("hand over", path))
+    opened.map_err(failed("set the owner and mode of", path))
 }
 
-/// The number of a generation by the name of its directory.
+/// Parses the generation number from a directory name.
 fn number_of(name: &str) -> Option<u64> {
     name.strip_prefix(GENERATION)?.parse().ok()
 }
 
-/// Whether a name leads through the link to the current generation.
+/// Returns whether `path` is a symlink through `..data`.
 fn is_ours(path: &Path) -> bool {
     fs::read_link(path).is_ok_and(|target| target.starts_with(CURRENT))
 }

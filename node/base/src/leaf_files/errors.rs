@@ -1,4 +1,4 @@
-//! What is wrong with kept files now, for whoever shows the state of the process that keeps them.
+//! Tracks the current problems with managed certificate files, so that the process can report them in its status.
 
 use std::{
     collections::BTreeMap,
@@ -6,21 +6,21 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// What can be wrong with the files of a directory.
+/// The kind of problem that a managed directory can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Of {
-    /// They are not renewed, or not written.
+    /// The certificate could not be renewed, or the files could not be written.
     Files,
-    /// The program that reads them has not heard of them.
+    /// The reload hook failed, so the consuming program may still use the old files.
     Program,
 }
 
-/// The troubles of all directories that a process keeps.
+/// The current problems of all certificate directories that a process manages.
 #[derive(Debug, Default)]
 pub struct Troubles(Mutex<BTreeMap<(PathBuf, Of), String>>);
 
 impl Troubles {
-    /// Notes a trouble, or that it is over.
+    /// Records a problem, or clears it if `trouble` is `None`.
     pub(super) fn set(&self, directory: &Path, of: Of, trouble: Option<String>) {
         let mut troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match trouble {
@@ -29,7 +29,7 @@ impl Troubles {
         };
     }
 
-    /// All of them as one text; `None`: there is none.
+    /// Returns all problems joined into one message, or `None` if there are none.
     pub fn text(&self) -> Option<String> {
         let troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let texts: Vec<&str> = troubles.values().map(String::as_str).collect();

@@ -1,4 +1,5 @@
-//! Who may read the files: their owner and their mode. The key is among them, so that nobody else may, whatever is asked for.
+//! The owner and mode of certificate files. The files include the private key, so modes that give access to other users
+//! are always rejected.
 
 use std::{fmt, io, os::unix::fs::chown, path::Path, str::FromStr};
 
@@ -7,36 +8,35 @@ use zeroize::Zeroizing;
 
 use crate::input_file::read_text_blocking;
 
-/// The users and groups of this machine, as text.
+/// The local user and group databases.
 const USERS: &str = "/etc/passwd";
 const GROUPS: &str = "/etc/group";
-/// The longest of these that is read.
+/// Maximum size of `/etc/passwd` or `/etc/group` that is read.
 const ACCOUNTS_BYTES_MAX: usize = 64 << 20;
-/// What no file with a key gives to anybody: to run it, to write it as a group, and anything at all to others.
+/// Permission bits that a key file must not have: any execute bit, group write, and all bits for others.
 const NEVER: u32 = 0o137;
 const OWNER_READS: u32 = 0o400;
 
-/// An owner or a mode that cannot be.
+/// An invalid file owner or mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAccess {
-    /// No such user or group.
-    #[error("`{name}` is neither a number nor in {file}: give the number of a {what} that another directory knows")]
+    /// The user or group does not exist.
+    #[error("`{name}` is not a numeric ID and is not listed in {file}; for a {what} from a directory service such as LDAP, use the numeric ID")]
     Unknown {
-        /// What was looked for.
+        /// `user` or `group`.
         what: &'static str,
-        /// Its name.
         name: String,
-        /// Where.
+        /// The account file that was searched.
         file: &'static str,
     },
-    /// The mode is none that a key may have.
+    /// The mode is not allowed for a file that contains a private key.
     #[error(
-        "a file with a key in it has the mode 0600, 0400, 0640 or 0440: others than its owner and group never read it"
+        "the mode must be 0600, 0400, 0640 or 0440, because only the owner and group may read a private key file"
     )]
     Mode,
 }
 
-/// A user, and a group if one is named: `postgres`, `haproxy:tls` or `999:999`.
+/// A file owner: a user and an optional group, such as `postgres`, `haproxy:tls` or `999:999`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     text: String,
@@ -60,7 +60,8 @@ impl fmt::Display for Owner {
     }
 }
 
-/// The number of an account; in either file the name is the first field of a line and its number the third.
+/// Resolves a user or group name to its numeric ID. In both account files, the name is the first field of a line and
+/// the ID is the third.
 fn number_of(what: &'static str, name: &str, file: &'static str) -> Result<u32, BadAccess> {
     if let Ok(number) = name.parse() {
         return Ok(number);
@@ -73,12 +74,12 @@ fn number_of(what: &'static str, name: &str, file: &'static str) -> Result<u32, 
     found.ok_or_else(|| BadAccess::Unknown { what, name: Given::new(name).to_string(), file })
 }
 
-/// The name of a user of this machine.
+/// Looks up the name of a local user by UID.
 pub fn user_name(number: u32) -> Option<String> {
     name_of(number, USERS)
 }
 
-/// The name of a group.
+/// Looks up the name of a local group by GID.
 pub fn group_name(number: u32) -> Option<String> {
     name_of(number, GROUPS)
 }
@@ -96,7 +97,7 @@ fn accounts(file: &'static str) -> io::Result<Zeroizing<String>> {
     read_text_blocking(Path::new(file), ACCOUNTS_BYTES_MAX)
 }
 
-/// The mode of files that hold a key.
+/// A file mode that is safe for a private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mode(u32);
 
@@ -122,27 +123,26 @@ impl fmt::Display for Mode {
     }
 }
 
-/// Who owns the files, and who may read them.
+/// The owner and mode of certificate files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// The owner; `None`: whoever writes them.
+    /// The file owner. If `None`, the files belong to the user that writes them.
     pub owner: Option<Owner>,
-    /// The mode.
     pub mode: Mode,
 }
 
 impl Access {
-    /// The mode of each file.
     pub(super) fn of_files(&self) -> u32 {
         self.mode.0
     }
 
-    /// The mode of a directory with them: whoever may read them may look for them, and its owner may change it.
+    /// Returns the mode of the directories that contain the files. Users who can read the files can traverse the
+    /// directory, and the owner has full access.
     pub(super) fn of_directory(&self) -> u32 {
         self.mode.0 | (self.mode.0 & 0o444) >> 2 | 0o700
     }
 
-    /// Gives a file or directory to its owner.
+    /// Changes the owner of a file or directory to the configured owner, if there is one.
     pub(super) fn hand_over(&self, path: &Path) -> io::Result<()> {
         self.owner.as_ref().map_or(Ok(()), |owner| chown(path, Some(owner.user), owner.group))
     }

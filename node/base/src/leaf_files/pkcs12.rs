@@ -1,5 +1,6 @@
-//! A leaf as a PKCS#12 file (RFC 7292), which Java's key stores are: the key under the password, its certificates, and the roots as what Java
-//! trusts. Certificates are public and lie open in it; one MAC is over all.
+//! Encodes a leaf as a PKCS#12 file (RFC 7292), the format of Java key stores. The file contains the password-encrypted
+//! key, the certificate chain, and the roots marked as trusted for Java. Certificates are public and are stored
+//! unencrypted. One MAC covers all contents.
 
 use std::num::NonZeroU32;
 
@@ -15,16 +16,16 @@ use zeroize::Zeroizing;
 use super::contents::Contents;
 use crate::log;
 
-/// What turns a password into a key, and how often. Java's own files have 10,000 of each.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(10_000).expect("it is more than zero");
+/// Iteration count for deriving the encryption key and the MAC key from the password. Java also uses 10,000 for both.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(10_000).expect("the iteration count is not zero");
 const SALT_BYTES: usize = 16;
 const KEY_BYTES: usize = 32;
-/// The block of SHA-256, by which appendix B.2 repeats salt and password.
+/// The SHA-256 block size. RFC 7292 appendix B.2 repeats the salt and the password to a multiple of it.
 const BLOCK_BYTES: usize = 64;
-/// The purpose of a key that makes a MAC (appendix B.3).
+/// The ID byte that selects MAC key derivation (RFC 7292 appendix B.3).
 const FOR_MAC: u8 = 3;
 
-/// Tags of DER.
+/// DER tags.
 mod tag {
     pub(super) const INTEGER: u8 = 0x02;
     pub(super) const OCTETS: u8 = 0x04;
@@ -35,7 +36,7 @@ mod tag {
     pub(super) const EXPLICIT: u8 = 0xa0;
 }
 
-/// Object identifiers, as DER has them.
+/// DER-encoded object identifiers.
 mod id {
     /// 1.2.840.113549.1.7.1
     pub(super) const DATA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x07\x01";
@@ -49,7 +50,7 @@ mod id {
     pub(super) const FRIENDLY_NAME: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x14";
     /// 1.2.840.113549.1.9.21
     pub(super) const LOCAL_KEY_ID: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x15";
-    /// 2.16.840.1.113894.746875.1.1: by it Java knows a certificate that it trusts.
+    /// 2.16.840.1.113894.746875.1.1: the attribute that marks a certificate as trusted in a Java key store.
     pub(super) const TRUSTED_KEY_USAGE: &[u8] = b"\x60\x86\x48\x01\x86\xf9\x66\xad\xca\x7b\x01\x01";
     /// 2.5.29.37.0
     pub(super) const ANY_KEY_USAGE: &[u8] = b"\x55\x1d\x25\x00";
@@ -65,19 +66,19 @@ mod id {
     pub(super) const SHA256: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x02\x01";
 }
 
-/// The NULL that some algorithms have in the place of parameters.
+/// The DER NULL value, for algorithms that have no parameters.
 const NULL: &[u8] = &[0x05, 0x00];
-/// What ties the key to its certificate.
+/// The `localKeyId` value that links the private key to its certificate.
 const LOCAL_KEY: &[u8] = &[1];
 
-/// A PKCS#12 file could not be made.
+/// An error from creating a PKCS#12 file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Pkcs12Error {
-    /// Java opens no file without one.
-    #[error("the first line of the password's file is empty: a PKCS#12 file needs a password")]
+    /// The password is empty. Java cannot open a PKCS#12 file without a password.
+    #[error("the first line of the password file is empty; a PKCS#12 file requires a password")]
     NoPassword,
-    /// The cryptographic library refused.
-    #[error("the PKCS#12 file could not be made: the cryptographic library refused")]
+    /// The cryptographic library returned an error.
+    #[error("cannot create the PKCS#12 file: the cryptographic library returned an error")]
     Refused,
 }
 
@@ -87,24 +88,25 @@ impl From<Unspecified> for Pkcs12Error {
     }
 }
 
-/// The file of a leaf. The alias of its key is the service, those of the roots are `root-1` and so on.
+/// Encodes a leaf as a PKCS#12 file. The key's alias is the service name, and the roots have the aliases `root-1`,
+/// `root-2` and so on.
 pub(super) fn encode(contents: &Contents, service: &Name, password: &str) -> Result<Zeroizing<Vec<u8>>, Pkcs12Error> {
     if password.is_empty() {
         return Err(Pkcs12Error::NoPassword);
     }
     if !password.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
-        // OpenSSL opens it, so who has such a password already keeps his files fresh.
+        // Only warn: OpenSSL can open the file, and existing users of such a password must keep getting renewals.
         log::warn!(
             %service,
-            "the password of the PKCS#12 file has other characters than those of ASCII, and Java opens no such file: take letters without \
-             accents, digits and signs"
+            "the PKCS#12 password contains characters outside printable ASCII, so Java cannot open the file; use only ASCII letters, digits and punctuation"
         );
     }
     let own =
         [friendly_name(service.as_str()), attribute(id::LOCAL_KEY_ID, &element(tag::OCTETS, &[LOCAL_KEY]))].concat();
     let mut bags = bag(id::SHROUDED_KEY_BAG, &shrouded(contents.key.expose_pkcs8(), password)?, &own);
     bags.extend(certificate(&contents.leaf, &own));
-    // Before the roots: Java takes the first certificate of a name to complete the chain, and a bridge has the name of a root.
+    // The chain must precede the roots. Java completes a chain with the first certificate that has the issuer's name,
+    // and a cross-signed certificate has the same subject as a root.
     contents.chain.iter().for_each(|issuer| bags.extend(certificate(issuer, &[])));
     let trusted = attribute(id::TRUSTED_KEY_USAGE, &element(tag::IDENTIFIER, &[id::ANY_KEY_USAGE]));
     for (number, root) in (1..).zip(&contents.roots) {
@@ -118,13 +120,13 @@ pub(super) fn encode(contents: &Contents, service: &Name, password: &str) -> Res
     Ok(Zeroizing::new(element(tag::SEQUENCE, &[&element(tag::INTEGER, &[&[3]]), &data(&safe), &mac])))
 }
 
-/// The key under the password, by PBES2 (RFC 8018 section 6.2).
+/// Encrypts the private key with the password, using PBES2 (RFC 8018 section 6.2).
 fn shrouded(key: &[u8], password: &str) -> Result<Vec<u8>, Pkcs12Error> {
     let salt = random::<SALT_BYTES>()?;
     let mut derived = Zeroizing::new([0; KEY_BYTES]);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &salt, password.as_bytes(), &mut *derived);
     let cipher = PaddedBlockEncryptingKey::cbc_pkcs7(UnboundCipherKey::new(&AES_256, &*derived)?)?;
-    // With room for the padding, so that no copy of the key stays behind.
+    // Reserve space for the padding, so that no reallocation leaves a copy of the key in freed memory.
     let mut encrypted = Vec::with_capacity(key.len() + KEY_BYTES);
     encrypted.extend_from_slice(key);
     let DecryptionContext::Iv128(start) = cipher.encrypt(&mut encrypted)? else { return Err(Pkcs12Error::Refused) };
@@ -135,7 +137,7 @@ fn shrouded(key: &[u8], password: &str) -> Result<Vec<u8>, Pkcs12Error> {
     Ok(element(tag::SEQUENCE, &[&scheme, &element(tag::OCTETS, &[&encrypted])]))
 }
 
-/// The key of the MAC by appendix B.2, whose first block is all that is needed of it.
+/// Derives the MAC key as in RFC 7292 appendix B.2. Only the first output block is needed.
 fn mac_key(password: &str, salt: &[u8]) -> Zeroizing<[u8; KEY_BYTES]> {
     let text: Zeroizing<Vec<u8>> =
         Zeroizing::new(password.encode_utf16().chain([0]).flat_map(u16::to_be_bytes).collect());
@@ -186,7 +188,7 @@ fn data(content: &[u8]) -> Vec<u8> {
     element(tag::SEQUENCE, &[&element(tag::IDENTIFIER, &[id::DATA]), &content])
 }
 
-/// As an INTEGER: the first bit of the two octets of 10,000 is zero.
+/// Encodes the iteration count as a DER INTEGER. 10,000 fits into two octets with the sign bit clear.
 fn iterations() -> Vec<u8> {
     let [.., high, low] = ITERATIONS.get().to_be_bytes();
     element(tag::INTEGER, &[&[high, low]])

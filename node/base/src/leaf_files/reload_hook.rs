@@ -1,4 +1,5 @@
-//! How a program hears that its files are new: by a command, or by a signal. No shell has a part in it.
+//! Reload hooks, which notify a program that its certificate files have changed. A hook runs a command or sends a
+//! signal. Commands run without a shell.
 
 use std::{
     ffi::OsString,
@@ -17,15 +18,16 @@ use tokio::{process::Command, time::timeout};
 
 use crate::input_file::read_text_blocking;
 
-/// A command that takes longer is ended, with all that it has started.
+/// Timeout for a reload command. When it expires, the command's whole process group is killed.
 const RUNS_WITHIN: Duration = Duration::from_secs(60);
-/// What only a shell understands. A quoted one is refused too: nobody needs it as an argument.
+/// Shell operators, which are rejected because the command runs without a shell. They are rejected even when quoted,
+/// since no command needs them as an argument.
 const OF_SHELLS: [&str; 7] = ["&&", "||", "|", "&", ">", ">>", "<"];
-/// How the variables begin that may hold tokens of ours.
+/// Prefixes of the environment variables that may contain ACL tokens. They are removed from the command's environment.
 const OWN_VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];
-/// A process id and what some programs write behind it: `postmaster.pid` has eight lines.
+/// Maximum size of a PID file. Some programs write more lines after the PID: `postmaster.pid` has eight lines.
 const PID_FILE_BYTES_MAX: usize = 4096;
-/// The signals by which programs read their files again, or begin anew.
+/// The signals that programs use to reload their files or to restart.
 const SIGNALS: [(&str, Signal); 6] = [
     ("HUP", Signal::HUP),
     ("USR1", Signal::USR1),
@@ -35,45 +37,44 @@ const SIGNALS: [(&str, Signal); 6] = [
     ("QUIT", Signal::QUIT),
 ];
 
-/// What cannot be told to a program.
+/// An invalid reload command or signal setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadTelling {
-    /// There is no program in it, or a quote is open.
+    /// The command is empty or has an unterminated quote.
     #[error(
-        "it is no command: write a program and its arguments, with quotes around what has spaces, and close each quote"
+        "expected a program and its arguments; quote arguments that contain spaces, and close every quote"
     )]
     NoCommand,
-    /// A shell would be needed.
-    #[error("`{0}` is for a shell, and none reads this: write sh -c '...' around it, or name a script")]
+    /// The command uses a shell operator.
+    #[error("`{0}` is shell syntax, but the command runs without a shell; write sh -c '...' around the command, or use a script")]
     ForShell(&'static str),
-    /// It is no signal with a file.
+    /// The value does not have the form `SIGNAL:PIDFILE`.
     #[error(
-        "it is no signal with the file of a process id, such as HUP:/run/nginx.pid; signals are HUP, USR1, USR2, INT, TERM and QUIT"
+        "expected SIGNAL:PIDFILE, for example HUP:/run/nginx.pid; supported signals are HUP, USR1, USR2, INT, TERM and QUIT"
     )]
     NoSignal,
 }
 
-/// A program did not hear of its new files.
+/// An error from running a reload hook.
 #[derive(Debug, thiserror::Error)]
 pub enum TellError {
-    /// The command could not be started.
-    #[error("the command `{0}` cannot be started")]
+    #[error("cannot start the command `{0}`")]
     NotStarted(String, #[source] io::Error),
-    /// The command failed.
-    #[error("the command `{0}` ended with {1}")]
+    /// The command exited with a failure status.
+    #[error("the command `{0}` failed with {1}")]
     Failed(String, ExitStatus),
-    /// The command did not end.
-    #[error("the command `{0}` took longer than {within} s and was ended", within = RUNS_WITHIN.as_secs())]
+    /// The command timed out.
+    #[error("the command `{0}` timed out after {within} s and was killed", within = RUNS_WITHIN.as_secs())]
     TooLong(String),
-    /// There is no process id.
-    #[error("{} holds no process id: does the program run?", .0.display())]
+    /// The PID file is unreadable or contains no valid PID.
+    #[error("cannot read a process ID from {}; check that the program is running", .0.display())]
     NoProcess(PathBuf, #[source] Option<io::Error>),
-    /// The signal did not arrive.
-    #[error("the signal did not reach process {0}")]
+    /// The signal could not be sent.
+    #[error("cannot send the signal to process {0}")]
     NotSignalled(i32, #[source] Errno),
 }
 
-/// A program with its arguments, in the quotes that a shell would take; nothing else of it is read as a shell does.
+/// A program and its arguments, split with shell-style quoting. No other shell syntax is interpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandLine {
     text: String,
@@ -98,9 +99,11 @@ impl FromStr for CommandLine {
     }
 }
 
-/// The words of a text: white space parts them, but not between quotes, and a backslash takes its meaning from the next character, but not
-/// between single quotes. Beside them: whether one ends in a `;` without quotes, behind which a shell would begin another command. `None`: a
-/// quote is open at the end, or a backslash is the last.
+/// Splits a command line into words at unquoted white space. A backslash escapes the next character, except inside
+/// single quotes.
+///
+/// Also returns whether a word ends in an unquoted `;`, after which a shell would start another command. Returns `None`
+/// if a quote is unterminated or the text ends in a backslash.
 fn words_of(text: &str) -> Option<(Vec<String>, bool)> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let (mut is_end, mut has_more) = (false, false);
@@ -127,7 +130,7 @@ impl CommandLine {
     async fn run(&self) -> Result<(), TellError> {
         let [program, arguments @ ..] = self.words.as_slice() else { return Ok(()) };
         let mut command = Command::new(program);
-        // What it says goes where our log goes.
+        // Send the command's output to stderr, where this process also writes its log.
         command.args(arguments).stdin(Stdio::null()).stdout(io::stderr()).stderr(Stdio::inherit()).process_group(0);
         for (name, _) in std::env::vars_os().filter(|(name, _)| is_own(name)) {
             command.env_remove(name);
@@ -139,7 +142,7 @@ impl CommandLine {
             Ok(Ok(status)) => Err(TellError::Failed(self.text.clone(), status)),
             Ok(Err(source)) => Err(TellError::NotStarted(self.text.clone(), source)),
             Err(_) => {
-                // One that has just ended by itself needs no signal.
+                // Ignore the error: the process group may have just exited on its own.
                 let _ = group.map(|group| kill_process_group(group, Signal::KILL));
                 drop(child.wait().await);
                 Err(TellError::TooLong(self.text.clone()))
@@ -152,7 +155,7 @@ fn is_own(name: &OsString) -> bool {
     name.to_str().is_some_and(|name| OWN_VARIABLES.iter().any(|beginning| name.starts_with(beginning)))
 }
 
-/// A signal, and the file with the id of the process that gets it.
+/// A signal, and the PID file of the process that receives it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignalTo {
     name: &'static str,
@@ -176,7 +179,7 @@ impl SignalTo {
     fn send(&self) -> Result<(), TellError> {
         let read = first_line(&self.pid_file);
         let text = read.map_err(|source| TellError::NoProcess(self.pid_file.clone(), Some(source)))?;
-        // Nothing below 1 is one process: zero and negative numbers name groups.
+        // Require a positive PID, because `kill` treats zero and negative numbers as process groups.
         let id = text.trim().parse::<i32>().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
         let id = id.ok_or_else(|| TellError::NoProcess(self.pid_file.clone(), None))?;
         kill_process(id, self.signal).map_err(|source| TellError::NotSignalled(id.as_raw_nonzero().get(), source))
@@ -188,17 +191,17 @@ fn first_line(path: &Path) -> io::Result<String> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// How a program hears of its new files.
+/// The action that notifies a program that its certificate files have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Telling {
-    /// A command is run.
+    /// Runs a command.
     Run(CommandLine),
-    /// A signal is sent.
+    /// Sends a signal.
     Signal(SignalTo),
 }
 
 impl Telling {
-    /// Tells it.
+    /// Runs the command or sends the signal.
     pub async fn tell(&self) -> Result<(), TellError> {
         match self {
             Self::Run(command) => command.run().await,
@@ -207,7 +210,7 @@ impl Telling {
     }
 }
 
-/// As it was written.
+/// Formats the hook in the syntax in which it is configured.
 impl fmt::Display for Telling {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,5 +1,5 @@
-//! The loop that keeps the files of one leaf fresh: it waits for the next leaf, writes it, tells the program, and says what goes wrong. Whatever
-//! does, the files of before stay.
+//! The renewal loop for one service's certificate files. It waits for the next certificate, writes the files, runs the
+//! reload hook and reports errors. After any failure, the previous files stay in place.
 
 use std::{error::Error, sync::Arc, time::Duration};
 
@@ -24,56 +24,59 @@ use super::{
 };
 use crate::{input_file::read_text_blocking, jitter::up_to_half, log};
 
-/// The first pause after a leaf or its files failed; it doubles.
+/// Initial retry delay after a failure to obtain a certificate or to write its files. The delay doubles with each
+/// failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest such pause.
+/// Maximum retry delay after a failure to obtain a certificate or to write its files.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The first pause after which a program is told again that did not hear; it doubles. The leaf that it has may end before the next renewal.
+/// Exponential backoff for retrying a failed reload hook. The hook is retried because the certificate that the program
+/// has loaded may expire before the next renewal.
 const TELL_AGAIN: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
-/// The least time between two tellings, while the files change at once: HAProxy misses a signal that comes while it still begins anew.
+/// Minimum interval between two runs of the reload hook. The files themselves are updated immediately. HAProxy misses a
+/// signal that arrives while it is still reloading.
 const TELL_APART: Duration = Duration::from_secs(10);
-/// The longest password file.
+/// Maximum size of the PKCS#12 password file.
 const PASSWORD_BYTES_MAX: usize = 64 << 10;
 
-/// Where the leaves of the files come from.
+/// The source of the certificates that are written to files.
 pub trait LeafFeed: Send {
-    /// Why there is none.
+    /// The error returned when no certificate can be obtained.
     type Error: Error + Send + Sync + 'static;
 
-    /// Waits until the files are to be written anew, and gives what is in them. Whoever drops the future asks again later.
+    /// Waits until the files need to be updated, and returns their new contents. Must be cancel safe: the caller may
+    /// drop the future and call again later.
     fn next(&mut self) -> impl Future<Output = Result<Contents, Self::Error>> + Send;
 
-    /// Whether it may go by itself: then it is tried again also where no leaf has come yet.
+    /// Returns whether the error is transient. Transient errors are retried even before the first certificate has been
+    /// obtained.
     fn passes(error: &Self::Error) -> bool;
 }
 
-/// Files could not be kept from the beginning on.
+/// An error that prevented the certificate files from being written.
 #[derive(Debug, thiserror::Error)]
 pub enum KeepError<E: Error + 'static> {
-    /// There is no leaf.
+    /// No certificate could be obtained.
     #[error(transparent)]
     Feed(E),
-    /// The directory or a file.
+    /// An operation on the directory or on a file failed.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// The PKCS#12 file.
+    /// The PKCS#12 file could not be created.
     #[error(transparent)]
     Pkcs12(#[from] Pkcs12Error),
 }
 
-/// The files of one leaf, and what keeping them needs.
+/// Keeps one service's certificate files up to date.
 pub struct KeptFiles {
-    /// Which leaf, and where.
     pub settings: FilesSettings,
-    /// Where it is said what is wrong.
+    /// The problem list to which errors are reported for status output.
     pub troubles: Arc<Troubles>,
-    /// The machine's clock.
     pub clock: Arc<dyn WallClock>,
-    /// Random bytes, which part what would be tried again at once.
+    /// Randomness for retry jitter.
     pub entropy: Arc<dyn Entropy>,
 }
 
-/// When a program is told again, and the pause before that.
+/// The time of the next reload hook attempt, and the backoff to apply if it fails.
 #[derive(Clone, Copy)]
 struct TellAgain {
     at: Instant,
@@ -81,12 +84,14 @@ struct TellAgain {
 }
 
 impl KeptFiles {
-    /// Keeps them until the future is dropped. It ends only where the first leaf does not come or cannot be written, for a reason that stays.
+    /// Keeps the files up to date until the future is dropped. Returns only if the first certificate fails with a
+    /// permanent error or cannot be written.
     pub async fn keep<F: LeafFeed>(&self, feed: &mut F) -> KeepError<F::Error> {
         self.go_on(feed, false).await
     }
 
-    /// The same for a process that has more to do: whatever goes wrong is said, and tried again.
+    /// Keeps the files up to date and never returns, for a process that has other work. Every error is logged and
+    /// retried.
     pub async fn keep_anyway<F: LeafFeed>(&self, feed: &mut F) {
         loop {
             let error = self.go_on(feed, true).await;
@@ -95,7 +100,8 @@ impl KeptFiles {
         }
     }
 
-    /// `is_patient`: whether it goes on also where the first leaf fails.
+    /// Runs the renewal loop. If `is_patient` is set, a failure to obtain or write the first certificate is retried
+    /// too.
     async fn go_on<F: LeafFeed>(&self, feed: &mut F, mut is_patient: bool) -> KeepError<F::Error> {
         let directory = match KeptDirectory::open(&self.settings.directory, &self.settings.access) {
             Ok(directory) => directory,
@@ -107,7 +113,8 @@ impl KeptFiles {
         loop {
             let next = match again {
                 _ if unwritten.is_some() => unwritten.take().map(Ok),
-                // A feed that fails at once would be asked for ever.
+                // Run an overdue hook first. Otherwise a feed that fails immediately would be polled forever, and the
+                // hook would never run.
                 Some(again) if again.at <= Instant::now() => None,
                 Some(again) => timeout_at(again.at, feed.next()).await.ok(),
                 None => Some(feed.next().await),
@@ -131,7 +138,7 @@ impl KeptFiles {
             match written {
                 Ok(not_after) => {
                     let (service, place) = (&self.settings.service, self.settings.directory.display());
-                    log::info!("the files of {service} in {place} are new: its leaf is valid until {not_after}");
+                    log::info!("updated the certificate files of {service} in {place}; the certificate is valid until {not_after}");
                     self.troubles.set(&self.settings.directory, Of::Files, None);
                     (until, is_patient) = (Some(not_after), true);
                     backoff.reset();
@@ -154,21 +161,22 @@ impl KeptFiles {
         Ok(directory.put(&files)?)
     }
 
-    /// The first line of the password's file.
+    /// Reads the PKCS#12 password from the first line of the password file.
     fn password(&self) -> Result<Option<Zeroizing<String>>, FilesError> {
         let Some(path) = &self.settings.pkcs12_password_file else { return Ok(None) };
-        let failed = |source| FilesError::Io { action: "read the password in", path: path.clone(), source };
+        let failed = |source| FilesError::Io { action: "read the password file", path: path.clone(), source };
         let text = read_text_blocking(path, PASSWORD_BYTES_MAX).map_err(failed)?;
         Ok(Some(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())))
     }
 
-    /// Tells the program, and removes the files of before; when it is told again, if it has not heard.
+    /// Runs the reload hook and removes the previous generation of files. Returns the retry schedule if the hook
+    /// failed.
     async fn tell(&self, kept: &KeptDirectory, again: Option<TellAgain>) -> Option<TellAgain> {
         let again = self.tell_program(again).await;
-        // Whoever was reading them has had the time in which the program was told.
+        // Readers of the previous files have had the duration of the reload hook to finish.
         if let Err(error) = kept.forget_former() {
             let place = self.settings.directory.display();
-            log::warn!(error = %chain_of(&error), "the previous files in {place} are not removed");
+            log::warn!(error = %chain_of(&error), "cannot remove the previous certificate files in {place}");
         }
         again
     }
@@ -183,12 +191,12 @@ impl KeptFiles {
         let mut backoff = again.map_or(TELL_AGAIN, |again| again.backoff);
         let pause = backoff.next_delay();
         let trouble = format!(
-            "the program that reads the files of {} in {} was not notified of the new ones: {}",
+            "the reload hook for the new certificate files of {} in {} failed: {}",
             self.settings.service,
             directory.display(),
             chain_of(&error)
         );
-        log::error!("{trouble}; it is notified again in {} s", pause.as_secs());
+        log::error!("{trouble}; retrying in {} s", pause.as_secs());
         self.troubles.set(directory, Of::Program, Some(trouble));
         Some(TellAgain { at: Instant::now() + pause, backoff })
     }
@@ -196,16 +204,16 @@ impl KeptFiles {
     fn say_that_files_stay(&self, error: &(dyn Error + 'static), until: Option<Timestamp>, pause: Duration) {
         let (service, place) = (&self.settings.service, self.settings.directory.display());
         let standing = match until {
-            Some(until) if until > self.clock.now() => format!("those in {place} stay, and are good until {until}"),
-            Some(until) => format!("those in {place} have ended at {until}"),
-            None => format!("there are none in {place} yet"),
+            Some(until) if until > self.clock.now() => format!("the existing files in {place} are valid until {until}"),
+            Some(until) => format!("the existing files in {place} expired at {until}"),
+            None => format!("no files have been written to {place} yet"),
         };
-        let trouble = format!("no new files for {service}: {}; {standing}", chain_of(error));
-        log::warn!("{trouble}; it is tried again within {} s", pause.as_secs());
+        let trouble = format!("cannot update the certificate files of {service}: {}; {standing}", chain_of(error));
+        log::warn!("{trouble}; retrying within {} s", pause.as_secs());
         self.troubles.set(&self.settings.directory, Of::Files, Some(trouble));
     }
 
-    /// The end of the leaf that an earlier run has left.
+    /// Returns the expiry time of the certificate that is already on disk, for example from an earlier run.
     fn end_of_files(&self) -> Option<Timestamp> {
         let path = self.settings.directory.join(leaf_file(&self.settings.service));
         let text = read_text_blocking(&path, pem::PEM_BYTES_MAX).ok()?;

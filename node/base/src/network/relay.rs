@@ -1,5 +1,6 @@
-//! The network port of `carrack proxy`. Its connections end with a TCP reset unless they were shut down first, so a truncated stream never
-//! looks complete. The option is set when the socket opens, because a killed process has no chance to set it.
+//! The network abstraction for `carrack proxy`. Its connections close with a TCP reset unless they were shut down
+//! first, so a truncated stream never looks complete. `SO_LINGER` is set to zero when the socket opens, because a
+//! killed process has no chance to set it later.
 
 use std::{
     io::{self, IoSlice},
@@ -19,7 +20,7 @@ use tokio::{
 
 use super::lower_latency;
 
-/// A peer that disappears from an idle connection is detected after 30 s + 3 × 10 s.
+/// TCP keepalive settings. A dead peer on an idle connection is detected after 30 s + 3 × 10 s.
 const KEEP_ALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10)).with_retries(3);
 
@@ -29,7 +30,6 @@ pub trait RelayStream: Stream {
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>>;
 }
 
-/// See [`RelayStream`].
 pub type BoxedRelayStream = Box<dyn RelayStream>;
 
 /// For simulated and in-memory streams, which have no kernel queue.
@@ -57,7 +57,7 @@ pub trait RelayListener: Send {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedRelayStream, SocketAddr)>>;
 }
 
-/// The machine's TCP, with keep-alive and resets. Servers and agents use [`super::Tcp`].
+/// The production network for proxies: TCP with keepalive and reset on drop. Servers and agents use [`super::Tcp`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RelayTcp;
 
@@ -100,9 +100,9 @@ impl ResettingStream {
 }
 
 impl RelayStream for ResettingStream {
-    /// With a low-water mark of one byte, a socket is writable only when nothing is unsent. The duplicate descriptor is needed because
-    /// tokio has cached the readiness of the original one. Other systems than Linux wait only for space in the send buffer, so the peer
-    /// can receive the reset before the last data.
+    /// Sets `TCP_NOTSENT_LOWAT` to one byte, so that the socket becomes writable only when no unsent data remains. The
+    /// descriptor is duplicated because tokio has cached the readiness of the original. Systems other than Linux wait
+    /// only for space in the send buffer, so there the peer can receive the reset before the last data.
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
         let duplicate = SockRef::from(&self.0).try_clone();
         async move {
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns a proxy's socket, a second descriptor of it, and its peer.
+    /// Returns a proxy socket, a duplicate of its descriptor, and the peer socket.
     async fn pair() -> (BoxedRelayStream, socket2::Socket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Alarms before a certificate ends: roots of others have ended in silence.
+//! Raises alarms before a certificate expires. Other CAs have had roots expire unnoticed.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +6,34 @@ use carrack_authority::{time::Timestamp, x509::validity::Validity};
 
 use super::labels::CertificateKind;
 
-/// A certificate whose end must not come unseen.
+/// A certificate whose expiry is monitored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchedCertificate {
-    /// What it is.
     pub kind: CertificateKind,
-    /// Its key id, or for a server's own certificate the node id.
+    /// The certificate's key ID, or the node ID for a server certificate.
     pub id: String,
-    /// The name of the server whose it is, unless it is the datacenter's.
+    /// The name of the server that owns the certificate, or `None` if it belongs to the whole datacenter.
     pub server: Option<String>,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
 }
 
-/// How much of a certificate's life is over. A renewal comes at half life, so each is a sign that it did not work.
+/// An alarm level, based on how much of a certificate's lifetime has elapsed. Certificates are renewed at half of their
+/// lifetime, so each level indicates that renewal has not succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExpiryAlarm {
-    /// 50 %: it should have been renewed about now.
+    /// 50 % of the lifetime has elapsed, so renewal is due.
     Due,
-    /// 80 %: its renewal has failed for long.
+    /// 80 % of the lifetime has elapsed, so renewal has been failing for a long time.
     Late,
-    /// 95 %: what depends on it ends soon.
+    /// 95 % of the lifetime has elapsed. Everything that depends on the certificate will fail soon.
     Critical,
-    /// It has ended.
+    /// The certificate has expired.
     Ended,
 }
 
 impl ExpiryAlarm {
-    /// The alarm that stands for a certificate at this time.
+    /// Returns the alarm level of a certificate at `now`, or `None` if less than half of its lifetime has elapsed.
     pub fn of(certificate: &WatchedCertificate, now: Timestamp) -> Option<Self> {
         let (not_before, not_after) = (certificate.not_before, certificate.not_after);
         let signed_at = Validity { not_before, not_after }.signed_at();
@@ -57,7 +55,8 @@ pub struct ExpiryAlarms {
 }
 
 impl ExpiryAlarms {
-    /// The alarms that are new or higher since the last call. Certificates that are no longer watched are forgotten.
+    /// Returns the alarms that are new or have escalated since the last call. Forgets certificates that are no longer
+    /// in `certificates`.
     pub fn observe<'a>(
         &mut self,
         certificates: &'a [WatchedCertificate],
@@ -81,7 +80,7 @@ impl ExpiryAlarms {
 mod tests {
     use super::*;
 
-    /// It was signed at second 1100.
+    /// This certificate was signed at second 1100.
     fn certificate(id: &str) -> WatchedCertificate {
         let (not_before, not_after) = (Timestamp::from_seconds(1000), Timestamp::from_seconds(1500));
         WatchedCertificate { kind: CertificateKind::Root, id: id.into(), server: None, not_before, not_after }

@@ -1,23 +1,21 @@
-//! The OpenMetrics text that a registry writes, read back: the one form in which `prometheus-client` gives its values away.
+//! Parses the OpenMetrics text that a registry encodes. `prometheus-client` offers no other way to read metric values.
 
 use std::collections::BTreeMap;
 
-/// One line of a metric.
+/// One sample line in OpenMetrics text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Line<'a> {
-    /// The metric that it belongs to.
+    /// The name of the metric family.
     pub metric: &'a str,
-    /// Its type: `gauge`, `counter`, `histogram`, ...
+    /// The metric type, such as `gauge`, `counter` or `histogram`.
     pub kind: &'a str,
-    /// What its name has behind the metric's: `_total`, `_bucket`, ..., or nothing.
+    /// The suffix after the family name, such as `_total` or `_bucket`. May be empty.
     pub suffix: &'a str,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Its value.
     pub value: f64,
 }
 
-/// Every line with a value. `Err`: the first line that cannot be read.
+/// Parses all sample lines. On failure, returns the first line that cannot be parsed.
 pub fn lines(text: &str) -> Result<Vec<Line<'_>>, &str> {
     let mut found = Vec::new();
     let (mut metric, mut kind) = ("", "");
@@ -45,7 +43,7 @@ fn read<'a>(line: &'a str, metric: &'a str, kind: &'a str) -> Option<Line<'a>> {
     Some(Line { metric, kind, suffix, labels, value: value.trim().parse().ok()? })
 }
 
-/// The labels up to the closing brace, and what follows it.
+/// Parses the labels up to the closing brace. Returns them with the remaining text.
 fn labels(mut rest: &str) -> Option<(BTreeMap<String, String>, &str)> {
     let mut labels = BTreeMap::new();
     loop {
@@ -59,7 +57,7 @@ fn labels(mut rest: &str) -> Option<(BTreeMap<String, String>, &str)> {
     }
 }
 
-/// A value up to its closing quote, and what follows it.
+/// Parses a label value up to its closing quote. Returns it with the remaining text.
 fn unquoted(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text.char_indices();

@@ -1,5 +1,5 @@
-//! What a process asks of the system before anything else: that its memory, which holds keys, ends in no core dump and in no other
-//! process of the same user.
+//! Process hardening, applied first at startup. Process memory contains private keys, so it must not be written to core
+//! dumps or be readable by other processes of the same user.
 
 use rustix::{
     io::Errno,
@@ -8,16 +8,16 @@ use rustix::{
 
 use crate::{log::warn, os};
 
-/// Turns core dumps off and makes the process not dumpable, which also shuts out debuggers of the same user. Where the
-/// system refuses, the server starts all the same and says so.
+/// Disables core dumps and marks the process as not dumpable, which also blocks debuggers run by the same user. If
+/// either step fails, logs a warning and continues.
 pub fn harden_process() {
     let measures: [(&str, Result<(), Errno>); 2] = [
-        ("core dumps off", setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })),
-        ("memory closed to other processes", os::deny_debuggers()),
+        ("disable core dumps", setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })),
+        ("block memory access by other processes", os::deny_debuggers()),
     ];
     for (measure, outcome) in measures {
         if let Err(error) = outcome {
-            warn!(measure, %error, "the system refused a protection of the keys in memory; the server goes on without it");
+            warn!(measure, %error, "cannot apply a hardening measure that protects private keys in memory; continuing without it");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The labels of metrics. Every set of values is closed or bounded by the code that names them, never by what a client sends.
+//! Metric labels. Each label has a fixed set of values or is bounded by the code that sets it, so clients cannot cause
+//! unbounded cardinality.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 
@@ -11,10 +12,10 @@ macro_rules! label_values {
         }
 
         impl $name {
-            /// Every value.
+            /// All values of this label.
             pub const ALL: &[Self] = &[$(Self::$variant,)+];
 
-            /// The value as text.
+            /// Returns the label value.
             pub const fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$variant => $text,)+
@@ -37,37 +38,37 @@ macro_rules! label_values {
 }
 
 label_values!(
-    /// A port of a server.
+    /// A listener of a server.
     Port {
-        /// 8300.
+        /// Raft traffic between servers, by default on port 8300.
         Raft = "raft",
-        /// 8503.
+        /// gRPC, by default on port 8503.
         Grpc = "grpc",
-        /// 8302.
+        /// Traffic between datacenters, by default on port 8302.
         Wan = "wan",
-        /// 8501.
+        /// The HTTPS API, by default on port 8501.
         Https = "https",
-        /// 8500.
+        /// The plain HTTP API, by default on port 8500.
         Http = "http",
-        /// Metrics and health.
+        /// Metrics and health checks.
         Metrics = "metrics",
-        /// Linkerd's proxies.
+        /// The endpoint for Linkerd proxies.
         Linkerd = "linkerd",
-        /// Istio's proxies.
+        /// The endpoint for Istio proxies.
         Istio = "istio",
-        /// The bundle, for other trust domains.
+        /// The SPIFFE bundle endpoint for other trust domains.
         Bundle = "bundle",
     }
 );
 
 label_values!(
-    /// What became of a request for a leaf.
+    /// The outcome of a certificate request.
     IssuanceOutcome {
-        /// It is in the log, and was released.
+        /// The issuance was committed to the Raft log, and the certificate was returned.
         Recorded = "recorded",
-        /// It was refused, before or by apply.
+        /// The request was rejected, either before it was proposed or by `State::apply`.
         Rejected = "rejected",
-        /// Its deadline passed before an answer came: nothing was released.
+        /// The deadline passed before the outcome was known, and no certificate was returned.
         Unknown = "unknown",
     }
 );
@@ -75,217 +76,183 @@ label_values!(
 label_values!(
     /// The role of a server in Raft.
     RaftRole {
-        /// It admits commands.
         Leader = "leader",
-        /// It votes and follows.
         Follower = "follower",
-        /// It asks for votes.
         Candidate = "candidate",
-        /// It follows and does not vote.
+        /// A non-voting member that replicates the log.
         Learner = "learner",
     }
 );
 
 label_values!(
-    /// What a watched certificate is.
+    /// The kind of a certificate whose expiry is monitored.
     CertificateKind {
         /// A root of the mesh CA.
         Root = "root",
         /// A root of the server CA.
         ServerRoot = "server-root",
-        /// A server's issuer.
+        /// A server's issuer, the intermediate CA that signs its leaves.
         Issuer = "issuer",
-        /// A server's own certificate.
+        /// A server's TLS certificate.
         Server = "server",
     }
 );
 
 label_values!(
-    /// A bounded queue.
+    /// A bounded queue whose depth is exported.
     Queue {
         /// Signing jobs.
         Signing = "signing",
-        /// Commands that wait for a batch.
+        /// Raft commands waiting to be batched.
         Proposals = "proposals",
-        /// Entries that wait for the disk.
+        /// Raft log entries waiting to be written to disk.
         Appends = "appends",
-        /// Audit records that wait for the disk.
+        /// Audit records waiting to be written to disk.
         Audit = "audit",
     }
 );
 
 label_values!(
-    /// How a request for a kept leaf was answered.
+    /// The result of a lookup in the leaf certificate cache.
     LeafRequest {
-        /// By the leaf that was kept.
+        /// The request was served from the cache.
         Hit = "hit",
-        /// A leaf had to be made.
+        /// A new certificate had to be issued.
         Miss = "miss",
     }
 );
 
 label_values!(
-    /// What became of a renewal.
+    /// The outcome of renewing a cached certificate.
     RenewalOutcome {
-        /// There is a newer leaf.
+        /// The certificate was renewed.
         Done = "done",
-        /// There is none; it is tried again.
+        /// The renewal failed and will be retried.
         Failed = "failed",
     }
 );
 
 label_values!(
-    /// Why a leaf is kept no more.
+    /// The reason why a certificate was evicted from the leaf cache.
     EvictionReason {
-        /// There were too many.
+        /// The cache was full.
         Full = "full",
-        /// Nobody asked for it.
+        /// No client has requested the certificate recently.
         Idle = "idle",
-        /// Its token may not be the service any more.
+        /// The certificate's ACL token no longer has permission to act as the service.
         NotEntitled = "not_entitled",
     }
 );
 
 label_values!(
-    /// What an agent follows.
+    /// The kind of replicated data that an agent subscribes to.
     TopicKind {
-        /// What a token may do.
+        /// The permissions of an ACL token.
         Token = "token",
-        /// The intentions of a destination.
+        /// The intentions for a destination service.
         Destination = "destination",
-        /// The revoked leaves.
+        /// The list of revoked certificates.
         Revoked = "revoked",
     }
 );
 
 label_values!(
-    /// What was decided on a connection.
+    /// The authorization decision for a connection.
     Verdict {
-        /// It may be.
         Allowed = "allowed",
-        /// It may not.
         Denied = "denied",
     }
 );
 
-/// One label `result`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfLeafRequest {
-    /// How it was answered.
     pub(super) result: LeafRequest,
 }
 
-/// Labels `source`, `destination` and `verdict`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfFlow {
-    /// The client's SPIFFE id.
+    /// The client's SPIFFE ID.
     pub(super) source: String,
-    /// The service.
+    /// The destination service.
     pub(super) destination: String,
-    /// What was decided.
     pub(super) verdict: Verdict,
 }
 
-/// One label `outcome`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfRenewal {
-    /// The outcome.
     pub(super) outcome: RenewalOutcome,
 }
 
-/// One label `reason`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfEviction {
-    /// Why.
     pub(super) reason: EvictionReason,
 }
 
-/// One label `kind`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfTopicKind {
-    /// What is followed.
     pub(super) kind: TopicKind,
 }
 
-/// Labels `verdict` and `ground`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfDecision {
-    /// What was decided.
     pub(super) verdict: Verdict,
-    /// What it rests on, a constant of the code.
+    /// The basis of the decision, from a fixed set of values.
     pub(super) ground: &'static str,
 }
 
-/// One label `port`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfPort {
-    /// The port.
     pub(super) port: Port,
 }
 
-/// Labels `port` and `reason`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfPortAndReason {
-    /// The port.
     pub(super) port: Port,
-    /// The reason, a constant of the code.
+    /// The reason code, from a fixed set of values.
     pub(super) reason: &'static str,
 }
 
-/// One label `reason`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfReason {
-    /// The reason, a constant of the code.
+    /// The reason code, from a fixed set of values.
     pub(super) reason: &'static str,
 }
 
-/// One label `outcome`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfOutcome {
-    /// The outcome.
     pub(super) outcome: IssuanceOutcome,
 }
 
-/// One label `role`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfRole {
-    /// The role.
     pub(super) role: RaftRole,
 }
 
-/// One label `queue`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfQueue {
-    /// The queue.
     pub(super) queue: Queue,
 }
 
-/// One label `table`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfTable {
-    /// The table of the primary.
+    /// The name of a table that is replicated from the primary datacenter.
     pub(super) table: &'static str,
 }
 
-/// One label `datacenter`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfDatacenter {
-    /// Its name.
     pub(super) datacenter: String,
 }
 
-/// One label `node`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfNode {
-    /// The node id.
+    /// The Raft node ID.
     pub(super) node: u64,
 }
 
-/// Labels `kind` and `id`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OfCertificate {
-    /// What it is.
     pub(super) kind: CertificateKind,
-    /// Which.
+    /// The certificate's key ID, or the node ID for a server certificate.
     pub(super) id: String,
 }

@@ -1,4 +1,4 @@
-//! Log lines: for people on a terminal, one JSON object a line otherwise, on standard error.
+//! Sets up logging to standard error: human-readable on a terminal, and one JSON object per line otherwise.
 
 use std::{
     fmt,
@@ -25,32 +25,31 @@ use crate::{
     terminal_text::{escape_json, single_line},
 };
 
-/// The variable that overrides the configured filter: `info`, `debug`, `info,carrack_raft=debug`.
+/// The environment variable that overrides the configured log filter. Example values: `info`, `debug`,
+/// `info,carrack_raft=debug`.
 pub const FILTER_VARIABLE: &str = LOG_VARIABLE;
 
-/// Log lines could not be set up.
+/// An error from setting up or reconfiguring logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
-    /// The filter is none.
-    #[error("`{filter}` is no log filter: expected a level such as `info`, or `info,carrack_raft=debug`")]
+    /// The log filter is invalid.
+    #[error("`{filter}` is not a valid log filter: expected a level such as `info`, or directives such as `info,carrack_raft=debug`")]
     BadFilter {
-        /// What was given.
         filter: String,
-        /// What is wrong with it.
         source: ParseError,
     },
-    /// Something else in this process logs already.
-    #[error("log lines are set up already")]
+    /// This process already has a global `tracing` subscriber.
+    #[error("logging is already initialized")]
     AlreadySet(#[source] tracing_subscriber::util::TryInitError),
-    /// There are no log lines that could change.
-    #[error("log lines are not set up")]
+    /// The filter cannot be changed, because logging has not been initialized.
+    #[error("logging is not initialized")]
     NotSet,
 }
 
-/// The filter of this process, which can be replaced.
+/// Handle for replacing this process's log filter at runtime.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
-/// Sets up log lines for the whole process, once. `variable` is the value of [`FILTER_VARIABLE`].
+/// Initializes logging for the process. Call it only once. `variable` is the value of [`FILTER_VARIABLE`].
 pub fn init(settings: &LogSettings, variable: Option<&str>) -> Result<(), LogsError> {
     let form = resolve(settings.format, io::stderr().is_terminal());
     let (filter, handle) = reload::Layer::new(filter(variable.unwrap_or(&settings.level))?);
@@ -60,7 +59,7 @@ pub fn init(settings: &LogSettings, variable: Option<&str>) -> Result<(), LogsEr
     Ok(())
 }
 
-/// Changes what is written from now on.
+/// Replaces the log filter at runtime.
 pub fn set_level(level: &str) -> Result<(), LogsError> {
     let filter = filter(level)?;
     match FILTER.get().map(|handle| handle.reload(filter)) {
@@ -72,15 +71,16 @@ pub fn set_level(level: &str) -> Result<(), LogsError> {
 fn filter(text: &str) -> Result<EnvFilter, LogsError> {
     let filter = EnvFilter::builder().parse(text);
     let filter = filter.map_err(|source| LogsError::BadFilter { filter: text.into(), source })?;
-    // The first logs each unknown HSM mechanism as an error. The second repeats, in Debug format, TLS errors that carrack reports itself.
+    // Silence two libraries unless the filter names them. `cryptoki` logs each unknown HSM mechanism as an error.
+    // `rustls_platform_verifier` repeats, in Debug format, TLS errors that carrack reports itself.
     let quiet = [PKCS11, "rustls_platform_verifier"].into_iter().filter(|target| !text.contains(target));
     Ok(quiet.filter_map(|target| format!("{target}=off").parse().ok()).fold(filter, EnvFilter::add_directive))
 }
 
-/// The library through which HSMs are reached.
+/// The log target of the PKCS#11 library that carrack uses for HSMs.
 const PKCS11: &str = "cryptoki";
 
-/// The form that `Auto` stands for.
+/// Resolves `Auto` to a concrete log format.
 fn resolve(format: LogFormat, is_terminal: bool) -> LogFormat {
     match format {
         LogFormat::Auto if is_terminal => LogFormat::Pretty,
@@ -109,7 +109,7 @@ where
     }
 }
 
-/// Keeps the message and the fields of an event or span on one line.
+/// A field formatter that keeps the message and fields of an event or span on one line.
 struct SanitizedFields;
 
 impl<'writer> FormatFields<'writer> for SanitizedFields {
@@ -120,7 +120,7 @@ impl<'writer> FormatFields<'writer> for SanitizedFields {
     }
 }
 
-/// Escapes the characters that JSON allows in strings but a terminal interprets.
+/// A log writer that escapes the characters that JSON allows in strings but a terminal interprets.
 struct EscapedJson<W>(W);
 
 impl<'a, W: MakeWriter<'a>> MakeWriter<'a> for EscapedJson<W> {

@@ -1,4 +1,4 @@
-//! The metrics of one server or agent, in a registry of its own: several can live in one process.
+//! The Prometheus metrics of one server or agent. Each has its own registry, so several can run in one process.
 
 mod alerts;
 mod register;
@@ -36,11 +36,12 @@ use super::{
     },
 };
 
-/// Latencies are counted in buckets from 50 microseconds (one signature) by doubling to 13 s (beyond every deadline).
+/// The first bucket of the latency histograms. Buckets double from 50 microseconds (one signature) to 13 s (longer than
+/// every deadline).
 const LATENCY_FIRST: f64 = 50e-6;
 const LATENCY_BUCKETS: u16 = 19;
 
-/// What a server or agent counts and measures. Cloning the values inside is cheap; one `Metrics` belongs to one of them.
+/// The metrics of one server or agent. The individual counters and gauges are cheap to clone.
 pub struct Metrics {
     registry: Register,
     issuances: Family<OfOutcome, Counter>,
@@ -80,57 +81,52 @@ pub struct Metrics {
     agents: AgentsMetrics,
 }
 
-/// The replicated log as one server sees it.
+/// A snapshot of one server's Raft status, for metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftReading {
-    /// Its role.
     pub role: RaftRole,
-    /// The term.
     pub term: u64,
-    /// The last index in its log.
     pub last_log_index: u64,
-    /// The last index that it knows to be committed.
+    /// The highest log index that this server knows to be committed.
     pub committed_index: u64,
-    /// The last index that it has applied.
     pub applied_index: u64,
-    /// The index of its last snapshot.
+    /// The last log index covered by the latest Raft snapshot.
     pub snapshot_index: u64,
-    /// On a leader: how many entries each other server is behind.
+    /// The number of log entries by which each other server lags. Only the leader reports it.
     pub lags: Vec<(NodeId, u64)>,
 }
 
-/// How a secondary follows the primary; empty in the primary.
+/// The status of a secondary datacenter's replication from the primary. Empty in the primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FederationReading {
-    /// Each table.
     pub tables: Vec<TableReading>,
-    /// On the leader: servers whose issuer was not signed at the last try.
+    /// The number of servers whose issuer the primary did not sign on the last attempt. Only the leader reports it.
     pub unsigned_issuers: usize,
 }
 
-/// How one table is followed.
+/// The replication status of one table that is copied from the primary datacenter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableReading {
-    /// The table.
     pub name: &'static str,
-    /// The primary's revision up to which it is here.
+    /// The primary's revision up to which the table has been replicated.
     pub revision: u64,
-    /// How long the primary was not heard, by the log.
+    /// Seconds of cluster time since the last message from the primary.
     pub silent_seconds: u64,
-    /// On the leader: its stream.
+    /// The status of the table's replication stream. Only the leader reports it.
     pub stream: Option<StreamReading>,
 }
 
-/// A stream of the leader's.
+/// The status of a replication stream from the primary to a secondary's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamReading {
-    /// Whether the primary is heard on it.
+    /// Whether the stream is receiving messages from the primary.
     pub is_open: bool,
-    /// How many revisions were missing when it was heard last.
+    /// The number of revisions by which the table lagged at the last message from the primary.
     pub lag: u64,
 }
 
-/// The gauges that are computed when they are read. The lock keeps two readers from mixing theirs.
+/// The certificate expiry gauges, which are computed at scrape time. The lock stops concurrent scrapes from mixing
+/// their values.
 struct Expiry {
     watched: Mutex<Vec<WatchedCertificate>>,
     timestamp: Family<OfCertificate, Gauge>,
@@ -144,7 +140,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// A server's metrics, all zero, named `carrack_...`.
+    /// Creates a server's metrics. All start at zero and have the prefix `carrack_`.
     pub fn new() -> Self {
         let (mut metrics, mut registry) = (Self::unregistered(), Register::default());
         metrics.register_issuing(&mut registry);
@@ -152,7 +148,7 @@ impl Metrics {
         metrics.register_raft(&mut registry);
         metrics.register_federation(&mut registry);
         metrics.register_edges(&mut registry);
-        registry.register("queue_depth", "What waits in a bounded queue", metrics.queue_depth.clone());
+        registry.register("queue_depth", "Number of items waiting in a bounded queue", metrics.queue_depth.clone());
         metrics.host.register(&mut registry);
         metrics.agents.register(&mut registry);
         metrics.take(registry);
@@ -160,7 +156,7 @@ impl Metrics {
         metrics
     }
 
-    /// An agent's metrics.
+    /// Creates an agent's metrics.
     pub fn of_agent() -> Self {
         let (mut metrics, mut registry) = (Self::unregistered(), Register::default());
         metrics.register_edges(&mut registry);
@@ -172,7 +168,7 @@ impl Metrics {
 
     fn take(&mut self, mut registry: Register) {
         let version = vec![("version", env!("CARGO_PKG_VERSION"))];
-        registry.register("build", "The version that runs", Info::new(version));
+        registry.register("build", "Version of the running carrack binary", Info::new(version));
         self.registry = registry;
     }
 
@@ -219,72 +215,72 @@ impl Metrics {
     }
 
     fn register_issuing(&self, registry: &mut Register) {
-        registry.register("issuances", "Requests for a leaf by what became of them", self.issuances.clone());
-        let help = "Requests for a leaf that were refused, by reason";
+        registry.register("issuances", "Certificate requests, by outcome", self.issuances.clone());
+        let help = "Rejected certificate requests, by reason";
         registry.register("issuance_rejections", help, self.issuance_rejections.clone());
         registry.register("jwt_svids", "JWT-SVIDs that this server has signed", self.jwt_svids.clone());
-        registry.register("issuing_halted", "1 while an operator has halted issuing", self.halted.clone());
-        let help = "Time to verify a request and sign its leaf, without waiting";
+        registry.register("issuing_halted", "1 while an operator has halted certificate issuance", self.halted.clone());
+        let help = "Time to verify a request and sign its certificate, including the signing queue but not the Raft commit";
         registry.register("sign_seconds", help, self.sign_seconds.clone());
-        let help = "Time from proposing a command to its outcome";
+        let help = "Time from proposing a Raft command to receiving its outcome";
         registry.register("commit_seconds", help, self.commit_seconds.clone());
-        let help = "When a certificate ends, in seconds since 1970";
+        let help = "Expiry time of a certificate, as a Unix timestamp in seconds";
         registry.register("certificate_expiry_timestamp_seconds", help, self.expiry.timestamp.clone());
-        let help = "Seconds until a certificate ends; negative after its end";
+        let help = "Seconds until a certificate expires; negative once it has expired";
         registry.register("certificate_expiry_remaining_seconds", help, self.expiry.remaining.clone());
     }
 
     fn register_raft(&self, registry: &mut Register) {
-        registry.register("raft_role", "1 for the role that this server has", self.raft_role.clone());
-        registry.register("raft_term", "The term", self.raft_term.clone());
-        registry.register("raft_last_log_index", "The last index in the log", self.raft_last_log_index.clone());
-        registry.register("raft_committed_index", "The last committed index", self.raft_committed_index.clone());
-        registry.register("raft_applied_index", "The last applied index", self.raft_applied_index.clone());
-        registry.register("raft_snapshot_index", "The index of the last snapshot", self.raft_snapshot_index.clone());
-        let help = "On the leader: entries that another server is behind";
+        registry.register("raft_role", "1 for this server's current Raft role, 0 for the other roles", self.raft_role.clone());
+        registry.register("raft_term", "Current Raft term", self.raft_term.clone());
+        registry.register("raft_last_log_index", "Index of the last entry in the Raft log", self.raft_last_log_index.clone());
+        registry.register("raft_committed_index", "Index of the last committed Raft log entry", self.raft_committed_index.clone());
+        registry.register("raft_applied_index", "Index of the last applied Raft log entry", self.raft_applied_index.clone());
+        registry.register("raft_snapshot_index", "Raft log index of the latest snapshot", self.raft_snapshot_index.clone());
+        let help = "On the leader: number of Raft log entries by which another server lags";
         registry.register("raft_replication_lag_entries", help, self.raft_replication_lag.clone());
-        registry.register("log_bytes", "Bytes of the log on disk", self.log_bytes.clone());
-        registry.register("disk_free_bytes", "Free bytes for the data directory", self.disk_free.clone());
-        let help = "Free bytes below which this disk has no room for new records";
+        registry.register("log_bytes", "Size of the Raft log on disk, in bytes", self.log_bytes.clone());
+        registry.register("disk_free_bytes", "Free bytes on the file system of the data directory", self.disk_free.clone());
+        let help = "Size of the disk reserve; with fewer free bytes, this server has no space for new records";
         registry.register("disk_reserve_bytes", help, self.disk_reserve.clone());
-        let help = "Servers of the datacenter that do not answer this one";
+        let help = "Servers in this datacenter that do not respond to this server";
         registry.register("silent_servers", help, self.silent_servers.clone());
-        let help = "Agents that have not renewed their own certificate: what they keep for workloads ends";
+        let help = "Agents that have not renewed their own certificate in time, so their workloads' certificates will expire";
         registry.register("overdue_agents", help, self.overdue_agents.clone());
-        let help = "Seconds by which the log's time is ahead of the clocks of a majority of the servers";
+        let help = "Seconds by which cluster time is ahead of the clocks of a majority of the servers";
         registry.register("log_time_ahead_seconds", help, self.log_time_ahead.clone());
     }
 
     fn register_federation(&self, registry: &mut Register) {
-        let help = "In a secondary: the primary's revision up to which a table is followed";
+        let help = "In a secondary datacenter: the primary's revision up to which a table has been replicated";
         registry.register("federation_followed_revision", help, self.followed_revision.clone());
-        let help = "In a secondary: seconds of the log's time since the primary was heard on a table's stream";
+        let help = "In a secondary datacenter: seconds of cluster time since the last message from the primary on a table's replication stream";
         registry.register("federation_silent_seconds", help, self.followed_silent.clone());
         let help =
-            "In the primary: seconds of the log's time since another datacenter was heard; each reports every 20 s";
+            "In the primary datacenter: seconds of cluster time since the last report from another datacenter; each reports every 20 s";
         registry.register("federation_datacenter_silent_seconds", help, self.silent_datacenters.clone());
-        let help = "On a secondary's leader: revisions of the primary that were missing when it was heard last";
+        let help = "On a secondary datacenter's leader: revisions by which a table lagged at the last message from the primary";
         registry.register("federation_lag_revisions", help, self.followed_lag.clone());
-        let help = "On a secondary's leader: 1 if the primary is heard on a table's stream";
+        let help = "On a secondary datacenter's leader: 1 if a table's replication stream is receiving messages from the primary";
         registry.register("federation_stream_open", help, self.followed_open.clone());
-        let help = "On a secondary's leader: servers whose issuer the primary did not sign at the last try";
+        let help = "On a secondary datacenter's leader: servers whose issuer the primary did not sign on the last attempt";
         registry.register("federation_unsigned_issuers", help, self.unsigned_issuers.clone());
     }
 
     fn register_edges(&self, registry: &mut Register) {
-        registry.register("connections", "Open connections", self.connections.clone());
-        let help = "Connections refused before their handshake, by reason";
+        registry.register("connections", "Open connections, by port", self.connections.clone());
+        let help = "Connections refused before the TLS handshake, by reason";
         registry.register("connections_refused", help, self.connections_refused.clone());
         registry.register(
             "handshakes_refused",
             "TLS handshakes that failed, by reason",
             self.handshakes_refused.clone(),
         );
-        let help = "Peers accepted by their recorded key although their certificate had expired: an alarm";
+        let help = "Peer servers accepted by their recorded public key although their certificate had expired; alert on any increase";
         registry.register("expired_peers_accepted", help, self.expired_peers_accepted.clone());
     }
 
-    /// What may alarm is there from the start, so that a query finds a zero and not nothing.
+    /// Creates the series that alerts depend on at startup, so that a query returns zero instead of no data.
     fn show_zeros(&self) {
         for outcome in IssuanceOutcome::ALL {
             drop(self.issuances.get_or_create(&OfOutcome { outcome: *outcome }));
@@ -294,12 +290,12 @@ impl Metrics {
         }
     }
 
-    /// Counts a request for a leaf.
+    /// Counts a certificate request.
     pub fn count_issuance(&self, outcome: IssuanceOutcome) {
         self.issuances.get_or_create(&OfOutcome { outcome }).inc();
     }
 
-    /// Counts why a request for a leaf was refused; `reason` is a stable machine code.
+    /// Counts a rejected certificate request. `reason` is a stable, machine-readable code.
     pub fn count_rejection(&self, reason: &'static str) {
         self.issuance_rejections.get_or_create(&OfReason { reason }).inc();
     }
@@ -309,17 +305,17 @@ impl Metrics {
         self.jwt_svids.inc();
     }
 
-    /// Measures the work for one leaf.
+    /// Records the time taken to verify a request and sign one certificate.
     pub fn observe_sign(&self, took: Duration) {
         self.sign_seconds.observe(took.as_secs_f64());
     }
 
-    /// Measures one command, from its proposal to its outcome.
+    /// Records the time from proposing a Raft command to receiving its outcome.
     pub fn observe_commit(&self, took: Duration) {
         self.commit_seconds.observe(took.as_secs_f64());
     }
 
-    /// Shows where this server stands in the replicated log.
+    /// Updates the Raft gauges.
     pub fn show_raft(&self, reading: &RaftReading) {
         for role in RaftRole::ALL {
             self.raft_role.get_or_create(&OfRole { role: *role }).set(i64::from(*role == reading.role));
@@ -335,7 +331,7 @@ impl Metrics {
         }
     }
 
-    /// Shows how a secondary follows the primary.
+    /// Updates the gauges for a secondary datacenter's replication from the primary.
     pub fn show_federation(&self, reading: &FederationReading) {
         for family in [&self.followed_lag, &self.followed_open] {
             family.clear();
@@ -352,28 +348,28 @@ impl Metrics {
         self.unsigned_issuers.set(i64::try_from(reading.unsigned_issuers).unwrap_or(i64::MAX));
     }
 
-    /// Shows the size of the log on disk.
+    /// Sets the size of the Raft log on disk.
     pub fn show_log_bytes(&self, bytes: u64) {
         self.log_bytes.set(signed(bytes));
     }
 
-    /// Shows the free space for the data directory, and what of it is not for new records.
+    /// Sets the free bytes for the data directory, and the disk reserve that new records may not use.
     pub fn show_disk(&self, free: u64, reserve: u64) {
         self.disk_free.set(signed(free));
         self.disk_reserve.set(signed(reserve));
     }
 
-    /// Shows how many servers do not answer this one.
+    /// Sets the number of servers that do not respond to this server.
     pub fn show_silent_servers(&self, count: usize) {
         self.silent_servers.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
-    /// Shows whether issuing is halted.
+    /// Sets whether certificate issuance is halted.
     pub fn show_halt(&self, is_halted: bool) {
         self.halted.set(i64::from(is_halted));
     }
 
-    /// Shows how long ago each other datacenter was heard.
+    /// Sets the time since the last report from each other datacenter.
     pub fn show_silent_datacenters(&self, silences: impl Iterator<Item = (String, Duration)>) {
         self.silent_datacenters.clear();
         for (datacenter, silence) in silences {
@@ -381,57 +377,58 @@ impl Metrics {
         }
     }
 
-    /// Shows how many agents renew nothing any more.
+    /// Sets the number of agents that have stopped renewing certificates.
     pub fn show_overdue_agents(&self, count: usize) {
         self.overdue_agents.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
-    /// Shows how far the log's time is ahead of the servers' clocks.
+    /// Sets how far cluster time is ahead of the servers' clocks.
     pub fn show_log_time_ahead(&self, ahead: Duration) {
         self.log_time_ahead.set(signed(ahead.as_secs()));
     }
 
-    /// The gauge of the open connections of a port.
+    /// Returns the gauge of a listener's open connections.
     pub fn connections(&self, port: Port) -> Gauge {
         self.connections.get_or_create_owned(&OfPort { port })
     }
 
-    /// Counts a connection that was refused before its handshake.
+    /// Counts a connection that was refused before the TLS handshake.
     pub fn count_refused_connection(&self, port: Port, reason: &'static str) {
         self.connections_refused.get_or_create(&OfPortAndReason { port, reason }).inc();
     }
 
-    /// Counts a handshake that failed.
+    /// Counts a failed TLS handshake.
     pub fn count_refused_handshake(&self, port: Port, reason: &'static str) {
         self.handshakes_refused.get_or_create(&OfPortAndReason { port, reason }).inc();
     }
 
-    /// How many handshakes failed for this reason.
+    /// Returns the number of TLS handshakes that failed on `port` for `reason`.
     pub fn refused_handshakes(&self, port: Port, reason: &'static str) -> u64 {
         self.handshakes_refused.get_or_create(&OfPortAndReason { port, reason }).get()
     }
 
-    /// Counts a peer that was accepted by its recorded key although its certificate had expired.
+    /// Counts a peer that was accepted by its recorded public key although its certificate had expired.
     pub fn count_expired_peer(&self) {
         self.expired_peers_accepted.inc();
     }
 
-    /// How many such peers were accepted.
+    /// Returns the number of peers that were accepted with an expired certificate.
     pub fn expired_peers(&self) -> u64 {
         self.expired_peers_accepted.get()
     }
 
-    /// Shows how much waits in a queue.
+    /// Sets the number of items waiting in a queue.
     pub fn show_queue(&self, queue: Queue, depth: usize) {
         self.queue_depth.get_or_create(&OfQueue { queue }).set(i64::try_from(depth).unwrap_or(i64::MAX));
     }
 
-    /// Replaces the certificates whose ends are shown.
+    /// Replaces the set of certificates whose expiry is exported.
     pub fn watch_certificates(&self, certificates: Vec<WatchedCertificate>) {
         *self.expiry.lock() = certificates;
     }
 
-    /// All metrics in the OpenMetrics text format, with the remaining lives as of `now`.
+    /// Encodes all metrics in the OpenMetrics text format. Remaining certificate lifetimes are computed relative to
+    /// `now`.
     pub fn encode(&self, now: Timestamp) -> Result<String, fmt::Error> {
         let watched = self.expiry.lock();
         self.expiry.fill(&watched, now);

@@ -1,26 +1,27 @@
-//! Prometheus' older text format 0.0.4, for who asks for it: OpenMetrics is what the registries write.
+//! Converts the registries' OpenMetrics output to the older Prometheus text format 0.0.4, for clients that request it.
 
 use std::fmt::Write as _;
 
 use axum::http::{HeaderMap, header};
 
-/// The format that `prometheus-client` writes.
+/// The content type of OpenMetrics, the format that `prometheus-client` writes.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// The older one.
+/// The content type of the Prometheus text format 0.0.4.
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A form of metrics.
+/// A metrics exposition format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
     /// OpenMetrics 1.0.0.
     #[default]
     Open,
-    /// Prometheus' text format 0.0.4.
+    /// The Prometheus text format 0.0.4.
     Plain,
 }
 
 impl Form {
-    /// The form that a request prefers, among these two. Who does not name the older one gets OpenMetrics.
+    /// Selects the format from a request's `Accept` header. Returns OpenMetrics unless the request prefers the older
+    /// format.
     pub fn asked(headers: &HeaderMap) -> Self {
         let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let (mut open, mut plain) = (0.0, 0.0);
@@ -42,7 +43,7 @@ impl Form {
         if plain > open { Self::Plain } else { Self::Open }
     }
 
-    /// The media type, and the text of a registry in this form.
+    /// Converts OpenMetrics text to this format, and returns the content type with the result.
     pub fn of(self, text: String) -> (&'static str, String) {
         match self {
             Self::Open => (OPEN_METRICS, text),
@@ -51,7 +52,8 @@ impl Form {
     }
 }
 
-/// The same metrics: in the older format the comments name a counter with its `_total`, and there are fewer types.
+/// Converts OpenMetrics text to the Prometheus text format 0.0.4. In that format, `HELP` and `TYPE` lines name a
+/// counter with its `_total` suffix, and there are fewer metric types.
 fn plain(text: &str) -> String {
     let (mut written, mut help) = (String::with_capacity(text.len()), None);
     for line in text.lines() {

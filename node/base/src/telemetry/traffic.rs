@@ -1,4 +1,5 @@
-//! Who talks to whom, as far as it is decided or heard of here: in sums, until they are reported.
+//! Aggregates allowed and denied connections per client and service until they are reported. The counts come from local
+//! authorization decisions and from reports by other nodes.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +15,7 @@ use tokio::sync::Notify;
 
 type Pair = (Name, SpiffeId);
 
-/// What was seen since the last report.
+/// The traffic counts accumulated since the last report.
 #[derive(Default)]
 pub struct Traffic {
     seen: Mutex<BTreeMap<Pair, Seen>>,
@@ -22,7 +23,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Counts a decision about a client.
+    /// Records an authorization decision for a client and a target service.
     pub fn see(&self, client: &SpiffeId, target: &Name, decided: &Authorized) {
         let (allowed, denied) = (u64::from(decided.is_allowed), u64::from(!decided.is_allowed));
         let mut all = self.lock();
@@ -36,13 +37,13 @@ impl Traffic {
         seen.allowed += allowed;
         seen.denied += denied;
         seen.is_allowed = decided.is_allowed;
-        // The same intention decides again and again.
+        // The deciding intention rarely changes, so copy its description only when it does.
         if seen.decider != cut(&decided.reason) {
             cut(&decided.reason).clone_into(&mut seen.decider);
         }
     }
 
-    /// Adds what somebody else has counted.
+    /// Merges in counts that another node has recorded.
     pub fn add(&self, other: Seen) {
         let mut all = self.lock();
         match all.get_mut(&(other.destination.clone(), other.source.clone())) {
@@ -56,7 +57,8 @@ impl Traffic {
         }
     }
 
-    /// One more pair. Beyond the bound nobody hears of it before the next report has made room.
+    /// Inserts a new client and service pair. If the map is full, the pair is dropped until the next report frees
+    /// space.
     fn put(&self, all: &mut BTreeMap<Pair, Seen>, seen: Seen) {
         if all.len() < FLOWS_MAX {
             all.insert((seen.destination.clone(), seen.source.clone()), seen);
@@ -64,7 +66,7 @@ impl Traffic {
         }
     }
 
-    /// Takes those that are due, at most so many.
+    /// Removes and returns up to `most` entries that are due to be reported.
     pub fn take(&self, most: usize, is_due: impl Fn(&Seen) -> bool) -> Vec<Seen> {
         let mut all = self.lock();
         let due: Vec<Pair> =
@@ -72,18 +74,18 @@ impl Traffic {
         due.iter().filter_map(|pair| all.remove(pair)).collect()
     }
 
-    /// Waits until a pair is seen that was not waiting to be reported.
+    /// Waits until a new client and service pair is recorded.
     pub async fn news(&self) {
         self.news.notified().await;
     }
 
-    /// Whether nothing waits to be reported.
+    /// Returns whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         self.lock().is_empty()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Pair, Seen>> {
-        // Each change is whole: a panic leaves nothing half done.
+        // Poisoning can be ignored, because a panic cannot leave the map partially updated.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

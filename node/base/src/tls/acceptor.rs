@@ -1,5 +1,5 @@
-//! Accepts connections for all ports: bounded before anything is read, one task for each handshake, and who the peer is
-//! handed on with the connection.
+//! The accept loop that all listeners use. It enforces connection limits before reading any data, runs each TLS
+//! handshake in its own task, and passes the peer's identity on with the connection.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -39,39 +39,40 @@ use crate::{
     telemetry::{labels::Port, metrics::Metrics},
 };
 
-/// How long to wait after the system refused to accept, mostly for want of file descriptors.
+/// Delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The most handshakes at a time: each takes about a millisecond of one core, and silent ones end after their timeout.
+/// Maximum number of concurrent TLS handshakes. Each takes about a millisecond of CPU time, and stalled ones time out.
 const HANDSHAKES_MAX: usize = 128;
 
-/// Unless it is set otherwise, the most connections of one loopback port.
+/// Default connection limit of a loopback listener.
 const LOOPBACK_CONNECTIONS_MAX: usize = 65_536;
-/// The places for monitoring when all others are taken: each is free again after one request.
+/// Number of extra connection slots for health checks when a listener is full. Each slot is released after one request.
 const SPARE: usize = 16;
 
-/// The bounds of one port.
+/// The connection limits of one listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Open connections of one client address.
+    /// Maximum number of open connections per client address.
     pub connections_per_address: usize,
-    /// Open connections of all clients.
+    /// Maximum number of open connections in total.
     pub connections: usize,
-    /// More of them, when all places are taken, for monitoring alone.
+    /// Number of extra connections, for health checks only, that are accepted when the listener is full.
     pub spare: usize,
-    /// Handshakes at a time. When they are all taken, new connections wait in the listener's backlog.
+    /// Maximum number of concurrent TLS handshakes. Further connections wait in the listener's backlog.
     pub handshakes: usize,
-    /// How long a handshake may take.
     pub handshake_timeout: Duration,
 }
 
 impl Limits {
-    /// Raft: each member keeps a few connections, and there are at most eleven.
+    /// Limits for the Raft listener. A cluster has at most eleven members, and each keeps a few connections.
     pub const RAFT: Self = Self { connections: 256, ..Self::RPC };
-    /// WAN: of 64 other datacenters, three to five servers each, with two or three connections each: for what they
-    /// follow and for the rest. One address may be the router of a whole datacenter, which has at most eleven servers.
+    /// Limits for the WAN listener. They allow for 64 other datacenters with three to five servers each. Each server
+    /// opens two or three connections, for replication and for other requests. A whole datacenter of up to eleven
+    /// servers may connect from one router address.
     pub const WAN: Self = Self { connections: 1024, ..Self::RPC };
-    /// gRPC: Consul's 100 for each client. In all, an agent on each of 8,192 hosts; a TLS connection takes about 40 KiB.
+    /// Limits for the gRPC listener. The limit of 100 per client is the same as Consul's. The total allows for one
+    /// agent on each of 8,192 hosts. A TLS connection takes about 40 KiB.
     pub const RPC: Self = Self {
         connections_per_address: 100,
         connections: 8192,
@@ -79,30 +80,33 @@ impl Limits {
         handshakes: HANDSHAKES_MAX,
         handshake_timeout: HANDSHAKE_TIMEOUT,
     };
-    /// HTTP: Consul's 200 for each client, because each blocking query takes one.
+    /// Limits for HTTP listeners. As in Consul, each client may have 200 connections, because each blocking query
+    /// occupies one.
     pub const HTTP: Self = Self { connections_per_address: 200, spare: SPARE, ..Self::RPC };
 
-    /// On loopback every client has the same address, which therefore says nothing. All blocking queries of a host may come here: so many as
-    /// were set, or as the system allows, up to a gigabyte of memory.
+    /// Returns the limits for a loopback listener. There is no separate per-address limit, because all clients have the
+    /// same address. The listener may receive all blocking queries on the host, so the total is the configured value
+    /// `set`, or by default as many connections as fit into about a gigabyte of memory. The open file limit also
+    /// applies.
     pub fn loopback(set: Option<usize>) -> Self {
         let connections = set.unwrap_or(LOOPBACK_CONNECTIONS_MAX);
         Self { connections, connections_per_address: connections, ..Self::HTTP }
     }
 }
 
-/// What a port asks of its peers.
+/// The TLS and client authentication mode of a listener.
 enum Security {
-    /// Nothing: loopback and metrics only.
+    /// No TLS. Used only for loopback and metrics listeners.
     Plain,
-    /// The server shows its certificate.
+    /// TLS without client authentication.
     Public(TlsAcceptor),
-    /// The same, and an agent shows that it has its key.
+    /// TLS with optional client authentication, in which an agent proves possession of its key.
     Agents(TlsAcceptor),
-    /// Both show server certificates, and the rule decides on the peer's.
+    /// mTLS between servers. `rule` verifies the peer's certificate.
     Mutual { tls: TlsAcceptor, rule: Arc<dyn LiveRule>, clock: TlsClock, taps: Option<Taps> },
 }
 
-/// Accepts the connections of one port.
+/// Accepts connections on one listener.
 pub struct Acceptor {
     shared: Arc<Shared>,
     limits: Limits,
@@ -117,7 +121,7 @@ struct Shared {
 }
 
 impl Acceptor {
-    /// For the Raft port: servers of this cluster only, shown by their certificates.
+    /// Creates the acceptor for the Raft port. It requires mTLS and accepts only servers of this cluster.
     pub fn members(
         identity: Arc<ServerIdentity>,
         trust: Arc<ServerTrust>,
@@ -129,7 +133,7 @@ impl Acceptor {
         Self::mutual(Port::Raft, identity, Arc::new(MemberVerifier::new(trust, None)), clock, limits, metrics, taps)
     }
 
-    /// For the WAN port: servers of other datacenters that are trusted only, shown by their certificates.
+    /// Creates the acceptor for the WAN port. It requires mTLS and accepts only servers of other trusted datacenters.
     pub fn wan(
         identity: Arc<ServerIdentity>,
         trust: Arc<WanTrust>,
@@ -154,7 +158,7 @@ impl Acceptor {
         Self::new(port, Security::Mutual { tls, rule, clock, taps }, limits, metrics)
     }
 
-    /// For a client-facing port: the server shows its certificate, clients show none.
+    /// Creates an acceptor for a client-facing port, with TLS and no client authentication.
     pub fn public(
         port: Port,
         identity: Arc<ServerIdentity>,
@@ -167,18 +171,19 @@ impl Acceptor {
         Self::new(port, Security::Public(TlsAcceptor::from(config)), limits, metrics)
     }
 
-    /// For the SPIFFE bundle endpoint: a public port that also accepts TLS 1.2.
+    /// Creates the acceptor for the SPIFFE bundle endpoint, a public port that also accepts TLS 1.2.
     pub fn bundle_endpoint(identity: Arc<ServerIdentity>, clock: &TlsClock, metrics: Arc<Metrics>) -> Self {
         let tls = TlsAcceptor::from(bundle_endpoint_server(identity, clock));
         Self::new(Port::Bundle, Security::Public(tls), Limits::HTTP, metrics)
     }
 
-    /// For the port of agents and joiners: the server shows its certificate, an agent shows its key, others show nothing.
+    /// Creates the acceptor for the gRPC port that agents and joining nodes use. Agents authenticate with their key,
+    /// and other clients present no certificate.
     pub fn agents(identity: Arc<ServerIdentity>, clock: &TlsClock, limits: Limits, metrics: Arc<Metrics>) -> Self {
         Self::new(Port::Grpc, Security::Agents(TlsAcceptor::from(agents_server(identity, clock))), limits, metrics)
     }
 
-    /// For a port without TLS, which must be bound to loopback or carry nothing secret.
+    /// Creates an acceptor without TLS. The port must be bound to loopback or carry no secrets.
     pub fn plain(port: Port, limits: Limits, metrics: Arc<Metrics>) -> Self {
         Self::new(port, Security::Plain, limits, metrics)
     }
@@ -188,12 +193,13 @@ impl Acceptor {
         Self { shared, limits, share: Share::unlimited() }
     }
 
-    /// Takes no more connections than this share of what the process may have open.
+    /// Limits the number of connections to the listener's quota of the process's file descriptors.
     pub fn within(self, share: Share) -> Self {
         Self { share, ..self }
     }
 
-    /// Accepts until `accepted`'s receiver is gone. Failed handshakes are counted and never reach it.
+    /// Accepts connections until the receiver of `accepted` is dropped. Failed handshakes are counted in metrics and
+    /// are not sent to the receiver.
     pub async fn run(self, mut listener: Box<dyn Listen>, accepted: mpsc::Sender<io::Result<Connection<BoxedStream>>>) {
         let connections =
             Connections::new(self.limits, self.share.clone(), self.shared.metrics.connections(self.shared.port));
@@ -209,15 +215,16 @@ impl Acceptor {
                             let (shared, accepted) = (self.shared.clone(), accepted.clone());
                             let makes_room = admitted.makes_room();
                             handshakes.spawn(async move { shared.welcome(stream, address, admitted, accepted).await });
-                            // On a busy machine connections come faster than others close, and the store would find no file descriptor.
-                            // One that does not close must not shut the port: after the pause the next is taken all the same.
+                            // Wait for evicted connections to close. On a busy machine, new connections arrive faster
+                            // than old ones close, and the store would run out of file descriptors. The wait has a
+                            // timeout, so that a connection that never closes cannot block the listener.
                             if makes_room && timeout(ACCEPT_PAUSE, connections.room_is_free()).await.is_err() {
-                                debug!(port = %self.shared.port, "connections that have made room are open still");
+                                debug!(port = %self.shared.port, "evicted connections have not closed yet; continuing to accept new ones");
                             }
                         }
                     }
                     Err(error) => {
-                        warn!(port = %self.shared.port, %error, "the system accepts no connection; trying again");
+                        warn!(port = %self.shared.port, %error, "cannot accept a connection; retrying");
                         sleep(ACCEPT_PAUSE).await;
                     }
                 },
@@ -225,26 +232,27 @@ impl Acceptor {
         }
     }
 
-    /// Says, now and then, at which number the port takes no more connections.
+    /// Logs a rate-limited warning that the listener is full, with the number of open connections and the limit that
+    /// applies.
     fn tell_of_closed_door(&self, connections: &Connections, too_many: TooMany) {
         let bound = match too_many {
             TooMany::OfAddress => return,
-            TooMany::InTotal if self.shared.port == Port::Http => "listen.http_connections sets how many",
-            TooMany::InTotal => "more would take too much memory",
+            TooMany::InTotal if self.shared.port == Port::Http => "raise listen.http_connections to allow more",
+            TooMany::InTotal => "the limit is fixed to bound memory use",
             TooMany::OfProcess => {
-                "the system's limit on open files allows no more (LimitNOFILE= of a systemd unit, `ulimit -n`)"
+                "raise the open file limit to allow more (LimitNOFILE= in a systemd unit, or `ulimit -n`)"
             }
         };
         let Some(open) = connections.closed_at() else { return };
-        warn!(port = %self.shared.port, open, "the port takes no more connections until some end: {bound}");
+        warn!(port = %self.shared.port, open, "connection limit reached, so the port rejects new connections until some close: {bound}");
     }
 
-    /// Says, now and then, that strangers make room.
+    /// Logs a rate-limited warning that unauthenticated connections are being evicted.
     fn tell_of_crowd(&self, connections: &Connections) {
         let Some(open) = connections.crowded_at() else { return };
         warn!(
             port = %self.shared.port, open,
-            "the port is full: for each new connection the oldest ends that has shown no valid token"
+            "connection limit reached, so each new connection evicts the oldest one that has not presented a valid token"
         );
     }
 
@@ -281,7 +289,7 @@ impl Shared {
         match self.connect(stream, address, admitted.place()).await {
             Ok((stream, peer)) => {
                 if accepted.send(Ok(Connection::new(stream, peer, admitted))).await.is_err() {
-                    debug!(port = %self.port, %address, "the port closed during a handshake");
+                    debug!(port = %self.port, %address, "the listener shut down during a TLS handshake");
                 }
             }
             Err(error) => self.refuse(address, &error),
@@ -332,7 +340,7 @@ impl Shared {
 
     fn alarm_if_expired(&self, server: &VerifiedServer, now: Timestamp) {
         if let Some(not_after) = server.expired_at(now) {
-            warn!(server = %server.id, %not_after, "a peer's certificate has expired; it was accepted as the recorded one or a newer one");
+            warn!(server = %server.id, %not_after, "a peer's certificate has expired; the peer was accepted because its key is on record or its certificate is newer than the recorded one");
             self.metrics.count_expired_peer();
         }
     }
@@ -346,8 +354,8 @@ impl Shared {
         };
         self.metrics.count_refused_handshake(self.port, code);
         match refusal {
-            Some(refusal) => info!(port = %self.port, %address, %refusal, "a peer was refused"),
-            None => debug!(port = %self.port, %address, %error, "a handshake failed"),
+            Some(refusal) => info!(port = %self.port, %address, %refusal, "rejected a peer's certificate"),
+            None => debug!(port = %self.port, %address, %error, "a TLS handshake failed"),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Agents show a key: the handshake proves that they have it, and the replicated state says whose it is. So an agent that slept past
-//! the end of its certificate comes back, and a removed one does not, whatever its certificate says.
+//! Authenticates agents by public key. The TLS handshake proves possession of the key, and the replicated state maps
+//! the key to an agent. An agent that was offline until its certificate expired can therefore reconnect, and a removed
+//! agent cannot, even with a valid certificate.
 
 use std::{fmt, sync::Arc};
 
@@ -12,7 +13,8 @@ use rustls::{
 
 use super::peer_policy::tls13_signatures_only;
 
-/// Lets in who shows no certificate, and who has the key of the one that he shows.
+/// A client certificate verifier that only requires proof of possession of the certificate's key. Clients without a
+/// certificate are accepted too.
 pub(super) struct KeyHolder(());
 
 impl KeyHolder {
@@ -42,7 +44,8 @@ impl ClientCertVerifier for KeyHolder {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // Nothing that it says is believed; only its key is looked at, in the handshake's signature and in the state.
+        // The certificate's contents are not trusted. Only its public key is used, to verify the handshake signature
+        // and to look up the agent in the replicated state.
         let readable = CertificateFacts::read(end_entity).is_ok();
         readable.then(ClientCertVerified::assertion).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
     }
@@ -50,7 +53,7 @@ impl ClientCertVerifier for KeyHolder {
     tls13_signatures_only!();
 }
 
-/// The key that the client of a finished handshake has shown to have.
+/// Returns the digest of the public key that the client authenticated with in a completed handshake.
 pub(super) fn shown_key(connection: &CommonState) -> Option<Digest> {
     let certificate = connection.peer_certificates()?.first()?;
     let facts = CertificateFacts::read(certificate).ok()?;

@@ -1,5 +1,5 @@
-//! Dials a server without knowing which one answers, and says who it is by its certificate: one of this datacenter, or of another one that
-//! is trusted.
+//! Connects to an address without knowing which server listens there, and identifies the server by its certificate. The
+//! server may belong to this datacenter or to another trusted one.
 
 use std::{io, sync::Arc};
 
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::network::Network;
 
-/// Dials the port of agents of whichever server is there. It shows this server's certificate.
+/// Connects to the gRPC port of any trusted server, and presents this server's certificate.
 #[derive(Clone)]
 pub struct AnyServerDialer {
     network: Arc<dyn Network>,
@@ -49,7 +49,7 @@ impl AnyServerDialer {
         Self { network, connector, rule, clock }
     }
 
-    /// Connects to `host:port`, and says who answers there.
+    /// Connects to `host:port`, and returns the stream with the server's verified identity.
     pub async fn dial(&self, address: &str) -> io::Result<(BoxedStream, ServerId)> {
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
         let connecting = self.connector.connect(any_name(), stream);
@@ -61,7 +61,8 @@ impl AnyServerDialer {
     }
 }
 
-/// Who says to be at `host:port`. Nothing vouches for it: whoever asks knows no CA yet, and only refuses something because of the answer.
+/// Returns the identity that the server at `host:port` claims, without verifying it. The caller has no CA bundle yet,
+/// and must use the result only to refuse an operation.
 pub async fn who_answers(network: &dyn Network, clock: &TlsClock, address: &str) -> io::Result<ServerId> {
     let connector = TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(AnyName)), clock, Alpn::Http2, None)));
     let stream = timeout(CONNECT_TIMEOUT, network.connect(address)).await.map_err(timed_out)??;
@@ -72,7 +73,7 @@ pub async fn who_answers(network: &dyn Network, clock: &TlsClock, address: &str)
     named.map(|(_, id)| id).map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))
 }
 
-/// Whoever names a server in its certificate.
+/// A peer rule that accepts any certificate that contains a server ID, without verifying its chain.
 #[derive(Debug)]
 struct AnyName;
 
@@ -88,7 +89,7 @@ impl PeerRule for AnyName {
     }
 }
 
-/// The rule of the one cluster that the certificate names.
+/// A peer rule that uses the member verifier or the WAN verifier, depending on the cluster named in the certificate.
 #[derive(Debug)]
 struct AnyServer {
     trust: Arc<ServerTrust>,

@@ -1,4 +1,5 @@
-//! The client side of TLS to another trust domain's bundle endpoint: the `https_spiffe` profile, and readable errors for both profiles.
+//! TLS client for another trust domain's SPIFFE bundle endpoint. It implements the `https_spiffe` profile, and produces
+//! readable errors for both `https_spiffe` and `https_web`.
 
 use std::{error::Error as StdError, io, sync::Arc, time::Duration};
 
@@ -28,12 +29,12 @@ use crate::http_proxy::with_environment_proxy;
 const OUTSIDE_VALIDITY: &str =
     "the endpoint's certificate has expired or is not valid yet; check the clocks, or ask its operator to renew it";
 
-/// Why the endpoint's certificate was rejected, with advice.
+/// The reason why the endpoint's certificate was rejected, with advice for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct EndpointRefusal(String);
 
-/// Accepts only an X509-SVID with one SPIFFE ID, whatever the host name.
+/// A verifier that accepts only an X509-SVID with the expected SPIFFE ID, and ignores the host name.
 #[derive(Debug)]
 struct EndpointVerifier {
     id: SpiffeUri,
@@ -116,7 +117,8 @@ impl ServerCertVerifier for EndpointVerifier {
     }
 }
 
-/// An `https_spiffe` client. Every server, including the target of a redirect, must present `id`. `roots` are those of its trust domain.
+/// Builds an HTTP client for the `https_spiffe` profile. Every server, including the target of a redirect, must present
+/// `id`. `roots` are the roots of `id`'s trust domain.
 pub fn foreign_client(
     roots: Vec<Der>,
     id: SpiffeUri,
@@ -129,7 +131,8 @@ pub fn foreign_client(
     with_environment_proxy(builder).tls_backend_preconfigured(config).build().map_err(|error| chain_of(&error))
 }
 
-/// Explains why a request to a bundle endpoint failed, and what to do. The errors of rustls print as variant names.
+/// Explains why a request to a bundle endpoint failed, and what to do. This is needed because rustls errors print as
+/// bare variant names.
 pub fn explain_request_error(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "the endpoint did not respond in time; check that this server can reach it".into();
@@ -145,7 +148,7 @@ pub fn explain_request_error(error: reqwest::Error) -> String {
     }
 }
 
-/// The TLS error that caused a request to fail, if any.
+/// Returns the TLS error that caused a request to fail, if any.
 pub fn find_tls_error(error: &reqwest::Error) -> Option<&Error> {
     causes(error).find_map(|cause| cause.downcast_ref())
 }

@@ -1,5 +1,6 @@
-//! How clients (the command line, agents, joiners) verify servers: by the server CA's bundle, or at first contact by the
-//! pinned digest of its root. Either way the certificate must name a server of that root's cluster.
+//! Server verification for clients: the CLI, agents and joining nodes. A client trusts the server CA bundle or, on
+//! first contact, a pinned digest of the server CA's root. In both cases the certificate must identify a server of that
+//! root's cluster.
 
 use std::{io, sync::Arc};
 
@@ -31,16 +32,16 @@ use super::{
 };
 use crate::network::Network;
 
-/// What a client knows of the servers' CA.
+/// The trust anchors with which a client verifies servers.
 #[derive(Clone, Debug)]
 pub enum ServerRoots {
-    /// The bundle.
+    /// The server CA bundle.
     Bundle(Vec<Root>),
-    /// At first contact: SHA-256 of the root's certificate, which the server presents.
+    /// The SHA-256 digest of the root certificate, used on first contact. The server presents the root in its chain.
     Pinned(Digest),
 }
 
-/// A root of a server CA, decoded.
+/// A parsed root certificate of a server CA.
 #[derive(Clone)]
 pub struct Root {
     anchor: TrustAnchor<'static>,
@@ -53,31 +54,31 @@ impl std::fmt::Debug for Root {
     }
 }
 
-/// A bundle cannot be used.
+/// An error from parsing a server CA bundle.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
-    /// It is no PEM.
+    /// The bundle is not valid PEM.
     #[error("the server CA bundle cannot be read")]
     Pem(#[from] pem::PemError),
-    /// There is nothing in it.
+    /// The bundle contains no certificates.
     #[error("the server CA bundle is empty")]
     Empty,
-    /// A certificate in it cannot be read.
-    #[error("a certificate of the server CA bundle cannot be read")]
+    /// A certificate in the bundle cannot be parsed.
+    #[error("a certificate in the server CA bundle cannot be parsed")]
     Certificate(#[from] CertificateError),
-    /// A certificate in it is no root.
-    #[error("a certificate of the server CA bundle is no CA: {subject}")]
+    /// A certificate in the bundle is not a CA certificate.
+    #[error("a certificate in the server CA bundle is not a CA certificate: key ID {subject}")]
     NotACa {
-        /// The key identifier of its key.
+        /// The key ID of the certificate.
         subject: String,
     },
-    /// A certificate in it cannot anchor a path.
-    #[error("a certificate of the server CA bundle cannot be used")]
+    /// A certificate in the bundle cannot be used as a trust anchor.
+    #[error("a certificate in the server CA bundle cannot be used as a trust anchor")]
     Root(#[from] BadRoot),
 }
 
 impl Root {
-    /// Decodes a root.
+    /// Parses a root certificate.
     pub fn new(der: &Der) -> Result<Self, BundleError> {
         let facts = CertificateFacts::read(der.as_bytes())?;
         if !facts.is_ca {
@@ -88,19 +89,19 @@ impl Root {
 }
 
 impl ServerRoots {
-    /// The roots in a PEM text, as `CARRACK_CACERT` names one.
+    /// Parses a PEM bundle, such as the file that `CARRACK_CACERT` points to.
     pub fn from_pem(text: &str) -> Result<Self, BundleError> {
         let roots = pem::decode_certificates(text)?.iter().map(Root::new).collect::<Result<Vec<_>, _>>()?;
         if roots.is_empty() { Err(BundleError::Empty) } else { Ok(Self::Bundle(roots)) }
     }
 
-    /// The roots of a bundle that a server told.
+    /// Parses the DER roots of a bundle received from a server.
     pub fn from_bundle(roots: &[Der]) -> Result<Self, BundleError> {
         let roots = roots.iter().map(Root::new).collect::<Result<Vec<_>, _>>()?;
         if roots.is_empty() { Err(BundleError::Empty) } else { Ok(Self::Bundle(roots)) }
     }
 
-    /// The roots that may vouch for the presented certificates.
+    /// Returns the trust anchors against which the presented chain is verified.
     fn anchors(
         &self,
         presented: &[CertificateDer<'_>],
@@ -116,12 +117,12 @@ impl ServerRoots {
     }
 }
 
-/// The TLS configuration of a client, for an HTTP library that takes rustls's.
+/// Builds a rustls client configuration, for HTTP libraries that accept one.
 pub fn client_config(roots: ServerRoots, clock: &TlsClock, alpn: Alpn) -> ClientConfig {
     client(Verifier::new(Arc::new(KnownRoots(roots))), clock, alpn, None)
 }
 
-/// Opens connections to servers, as a client that shows no certificate or as an agent that shows its own.
+/// Opens TLS connections to servers, either without a client certificate or with an agent's certificate.
 #[derive(Clone)]
 pub struct ClientDialer {
     network: Arc<dyn Network>,
@@ -129,12 +130,13 @@ pub struct ClientDialer {
 }
 
 impl ClientDialer {
-    /// Dials servers over `network` that `roots` vouch for, as of `clock`'s time.
+    /// Creates a dialer that presents no client certificate. It verifies servers against `roots` at the time given by
+    /// `clock`.
     pub fn new(network: Arc<dyn Network>, roots: ServerRoots, clock: &TlsClock, alpn: Alpn) -> Self {
         Self { network, connector: TlsConnector::from(Arc::new(client_config(roots, clock, alpn))) }
     }
 
-    /// The same for an agent, which shows its certificate while it has one.
+    /// Creates a dialer for an agent, which presents its certificate if it has one.
     pub fn showing(
         network: Arc<dyn Network>,
         roots: ServerRoots,
@@ -145,7 +147,7 @@ impl ClientDialer {
         Self { network, connector: TlsConnector::from(Arc::new(config)) }
     }
 
-    /// Connects to `host:port`. The error of a refused server holds a [`PeerRefusal`].
+    /// Connects to `host:port`. If the server's certificate is rejected, the error contains a [`PeerRefusal`].
     pub async fn dial(&self, address: &str) -> io::Result<TlsStream<BoxedStream>> {
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
         let connecting = self.connector.connect(any_name(), stream);
@@ -153,7 +155,7 @@ impl ClientDialer {
         connected.map_err(explain)
     }
 
-    /// The certificates that the server of a connection has presented, its own first.
+    /// Returns the certificate chain that the server presented, leaf first.
     pub fn presented(stream: &TlsStream<BoxedStream>) -> Vec<Der> {
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         presented.iter().map(|certificate| Der::from(&**certificate)).collect()
@@ -166,16 +168,16 @@ impl std::fmt::Debug for ClientDialer {
     }
 }
 
-/// Servers are known by their URI, not by the name that was dialled; rustls wants some name.
+/// Returns a placeholder server name, which rustls requires. Servers are identified by their URI SAN, not by host name.
 pub(super) fn any_name() -> ServerName<'static> {
-    ServerName::try_from("server.carrack.invalid").expect("it is a DNS name")
+    ServerName::try_from("server.carrack.invalid").expect("the placeholder is a valid DNS name")
 }
 
 pub(super) fn timed_out(_: tokio::time::error::Elapsed) -> io::Error {
     io::Error::from(io::ErrorKind::TimedOut)
 }
 
-/// The rule of clients.
+/// The peer rule with which clients verify servers.
 #[derive(Debug)]
 struct KnownRoots(ServerRoots);
 

@@ -1,22 +1,22 @@
-//! The time by which certificates are judged: the replicated log's, never the machine's, so that a wrong clock neither
-//! opens nor shuts a door.
+//! The time source for certificate validation. Servers use cluster time instead of the local clock, so that a wrong
+//! local clock cannot cause a certificate to be wrongly accepted or rejected.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use carrack_authority::time::Timestamp;
 use rustls::{pki_types::UnixTime, time_provider::TimeProvider};
 
-/// Tells the time for TLS. A server gives its log time; a client that has no log gives its wall clock.
+/// The clock for TLS certificate validation. Servers supply cluster time. Clients have no Raft log and supply their
+/// wall clock.
 #[derive(Clone)]
 pub struct TlsClock(Arc<dyn Fn() -> Timestamp + Send + Sync>);
 
 impl TlsClock {
-    /// The clock that asks `now`.
+    /// Creates a clock that calls `now` for the current time.
     pub fn new(now: impl Fn() -> Timestamp + Send + Sync + 'static) -> Self {
         Self(Arc::new(now))
     }
 
-    /// The time.
     pub fn now(&self) -> Timestamp {
         (self.0)()
     }
@@ -34,12 +34,12 @@ impl TimeProvider for TlsClock {
     }
 }
 
-/// The time as rustls and webpki write it.
+/// Converts a timestamp to the time type of rustls and webpki.
 pub(super) fn unix(time: Timestamp) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(time.0))
 }
 
-/// The time of rustls and webpki as ours.
+/// Converts the time type of rustls and webpki to a timestamp.
 pub(super) fn timestamp(time: UnixTime) -> Timestamp {
     Timestamp::from_seconds(time.as_secs())
 }

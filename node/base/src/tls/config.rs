@@ -1,4 +1,5 @@
-//! The one place where rustls is configured: TLS 1.3 only (bundle endpoints also allow TLS 1.2), no resumption, one crypto provider.
+//! Builds all rustls configurations in this module. They use TLS 1.3 only (bundle endpoints also allow TLS 1.2), no
+//! session resumption, and a single crypto provider.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,17 +18,18 @@ use super::{
     peer_policy::{Admits, Verifier},
 };
 
-/// SPIFFE Federation section 5 requires Mozilla's intermediate profile. All TLS 1.2 suites of rustls (ECDHE with AEAD) are in it.
+/// The TLS versions of SPIFFE bundle endpoints. SPIFFE Federation section 5 requires Mozilla's intermediate profile,
+/// which includes all TLS 1.2 cipher suites of rustls (ECDHE with AEAD).
 const BUNDLE_ENDPOINT_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 
-/// The application protocols of a port, in the order of preference.
+/// The ALPN protocols of a listener or client, in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alpn {
-    /// gRPC.
+    /// HTTP/2 only, for gRPC.
     Http2,
-    /// HTTP of Consul's clients.
+    /// HTTP/2 or HTTP/1.1, for Consul API clients.
     Http2OrHttp1,
-    /// HTTP of a client that speaks the older version only.
+    /// HTTP/1.1 only, for clients that do not support HTTP/2.
     Http1,
 }
 
@@ -42,7 +44,8 @@ impl Alpn {
     }
 }
 
-/// The crypto provider: aws-lc, with the post-quantum hybrid preferred for the key exchange. The simulator installs its own for the process.
+/// Returns the crypto provider: aws-lc, which prefers the post-quantum hybrid key exchange. The simulator installs its
+/// own process-wide provider.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()))
@@ -50,14 +53,14 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// The signatures that certificates and handshakes may have.
+/// Returns the signature algorithms that are accepted in certificates and handshakes.
 pub(super) fn signature_algorithms() -> &'static WebPkiSupportedAlgorithms {
     static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
         LazyLock::new(|| provider().signature_verification_algorithms);
     &ALGORITHMS
 }
 
-/// For the ports between servers: both sides show a server certificate, and the rule decides on the client's.
+/// Builds the server configuration for mTLS between servers. `rule` verifies the client's certificate.
 pub(super) fn mutual_server<R: Admits + ?Sized + 'static>(
     identity: Arc<ServerIdentity>,
     rule: Arc<R>,
@@ -72,12 +75,12 @@ pub(super) fn mutual_server<R: Admits + ?Sized + 'static>(
     Arc::new(config)
 }
 
-/// For client-facing ports: the server shows its certificate, clients show none.
+/// Builds the server configuration for client-facing ports, without client authentication.
 pub(super) fn public_server(identity: Arc<ServerIdentity>, clock: &TlsClock, alpn: Alpn) -> Arc<Config> {
     server_without_client_auth(identity, clock, alpn, &[&TLS13])
 }
 
-/// For `listen.bundle`, the only port that accepts TLS 1.2.
+/// Builds the server configuration for `listen.bundle`, the only port that accepts TLS 1.2.
 pub(super) fn bundle_endpoint_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> Arc<Config> {
     server_without_client_auth(identity, clock, Alpn::Http2OrHttp1, BUNDLE_ENDPOINT_VERSIONS)
 }
@@ -97,7 +100,8 @@ fn server_without_client_auth(
     Arc::new(config)
 }
 
-/// For the port of agents: the server shows its certificate; a client may show that it has the key of one.
+/// Builds the server configuration for the agents' gRPC port. A client certificate is optional, and only proves
+/// possession of its key.
 pub(super) fn agents_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> Arc<Config> {
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(clock.clone()))
         .with_protocol_versions(&[&TLS13])
@@ -108,7 +112,8 @@ pub(super) fn agents_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> 
     Arc::new(config)
 }
 
-/// Resumption would restore a peer's stored chain without running the verifier.
+/// Sets ALPN, and disables session resumption and early data. Resumption would restore a peer's stored chain without
+/// running the verifier.
 fn harden(config: &mut Config, alpn: Alpn) {
     config.alpn_protocols = alpn.protocols();
     config.send_tls13_tickets = 0;
@@ -116,7 +121,7 @@ fn harden(config: &mut Config, alpn: Alpn) {
     config.max_early_data_size = 0;
 }
 
-/// For dialling the ports between servers: both sides show a server certificate, and the rule decides on the server's.
+/// Builds the client configuration for mTLS between servers. `rule` verifies the server's certificate.
 pub(super) fn mutual_client<R: Admits + ?Sized + 'static>(
     identity: Arc<ServerIdentity>,
     rule: Arc<R>,
@@ -134,7 +139,7 @@ pub(super) fn mutual_client<R: Admits + ?Sized + 'static>(
     Arc::new(config)
 }
 
-/// For clients of servers. Most show no certificate; an agent shows its own.
+/// Builds the configuration for clients of a carrack server. Only agents present a client certificate.
 pub(super) fn client(
     verifier: Arc<dyn ServerCertVerifier>,
     clock: &TlsClock,
@@ -144,7 +149,8 @@ pub(super) fn client(
     client_with_versions(verifier, clock, alpn, shown, &[&TLS13])
 }
 
-/// For clients of another trust domain's bundle endpoint. The verifier must check TLS 1.2 signatures too.
+/// Builds the client configuration for another trust domain's bundle endpoint. The verifier must also check TLS 1.2
+/// signatures.
 pub(super) fn bundle_endpoint_client(verifier: Arc<dyn ServerCertVerifier>, clock: &TlsClock) -> ClientConfig {
     client_with_versions(verifier, clock, Alpn::Http2OrHttp1, None, BUNDLE_ENDPOINT_VERSIONS)
 }

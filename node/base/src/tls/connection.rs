@@ -1,4 +1,4 @@
-//! An accepted connection, as HTTP and gRPC servers take it.
+//! The accepted connection type that the HTTP and gRPC servers consume.
 
 use std::{
     io,
@@ -12,34 +12,32 @@ use tonic::transport::server::Connected;
 
 use super::{connection_limits::Admitted, peer::PeerIdentity, revocable_connection::Guarded};
 
-/// An accepted connection: counted while it lives, with who is at its other end. tonic puts the [`PeerIdentity`] into the
-/// extensions of each request.
+/// An accepted connection with its peer's identity. It counts toward the listener's limits until it is dropped. tonic
+/// puts the [`PeerIdentity`] into the extensions of each request.
 pub struct Connection<S> {
     stream: Guarded<Transport<S>>,
     peer: PeerIdentity,
     admitted: Admitted,
 }
 
-/// The bytes of a connection, with or without TLS.
+/// The byte stream of a connection, with or without TLS.
 pub(super) enum Transport<S> {
-    /// As they are.
     Plain(S),
-    /// In TLS. Boxed, because its state is large.
+    /// Boxed, because the TLS state is large.
     Tls(Box<TlsStream<S>>),
 }
 
 impl<S> Connection<S> {
-    /// Puts a connection together.
     pub(super) fn new(stream: Guarded<Transport<S>>, peer: PeerIdentity, admitted: Admitted) -> Self {
         Self { stream, peer, admitted }
     }
 
-    /// Whether the port has no more places, and takes this one for monitoring alone.
+    /// Returns whether the listener was full and accepted this connection for health checks only.
     pub fn is_spare(&self) -> bool {
         self.admitted.beyond().is_some()
     }
 
-    /// Who is at the other end.
+    /// Returns the identity of the peer.
     pub fn peer(&self) -> &PeerIdentity {
         &self.peer
     }

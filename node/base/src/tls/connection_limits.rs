@@ -1,4 +1,4 @@
-//! Counts the connections of each client address, so that one client cannot take them all.
+//! Enforces a listener's total and per-address connection limits, so that one client cannot use up all connections.
 
 use std::{
     collections::BTreeMap,
@@ -17,64 +17,65 @@ use tokio::{sync::Notify, time::Instant};
 use super::acceptor::Limits;
 use crate::open_files::Share;
 
-/// How often it is said at most that a port takes no more connections.
+/// Minimum interval between warnings that a listener is full.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
-/// How many connections that have made room may be open still: each has its file descriptor until it has closed.
+/// Maximum number of evicted connections that may still be open before the listener pauses. Each holds its file
+/// descriptor until it has closed.
 const LEAVING_MAX: usize = 16;
 
-/// The open connections of one port.
+/// Tracks the open connections of one listener.
 #[derive(Debug)]
 pub(super) struct Connections {
     counts: Mutex<Counts>,
     limits: Limits,
     share: Share,
     gauge: Gauge,
-    /// Rung when a connection that has made room has closed.
+    /// Notified when an evicted connection has closed.
     closed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Counts {
     total: usize,
-    /// Those beyond the others, for monitoring.
+    /// The number of health-check-only connections that were accepted beyond the limit.
     spare: usize,
-    /// Those that have made room and are open still.
+    /// The number of evicted connections that are still open.
     leaving: usize,
-    /// When it was said last that strangers make room, and that no more are taken.
+    /// The times of the last warning about evictions (index 0) and about rejected connections (index 1).
     told_at: [Option<Instant>; 2],
     per_address: BTreeMap<IpAddr, usize>,
-    /// Those whose clients have not shown yet who they are, in the order in which they came.
+    /// The connections that have not authenticated yet, in order of arrival.
     strangers: BTreeMap<u64, Arc<Seat>>,
-    /// How many were ever taken.
+    /// The number of connections admitted so far, used to number the slots.
     taken: u64,
 }
 
-/// What a connection and its requests share of its place.
+/// The state of a connection slot, shared between the connection and its requests.
 #[derive(Debug)]
 struct Seat {
     number: u64,
     client: IpAddr,
     is_known: AtomicBool,
-    /// Rung when it has made room for another one.
+    /// Notified when the connection is evicted.
     left: Notify,
 }
 
-/// The place of a connection on its port. When all are taken, the one that has been open longest without showing who its client is makes
-/// room for the next: strangers, however many, keep nobody out.
+/// A handle to a connection's slot on its listener. When all slots are in use, a new connection evicts the oldest
+/// unauthenticated one. Unauthenticated connections therefore cannot lock out other clients.
 #[derive(Clone, Default)]
 pub struct Place(Option<(Arc<Connections>, Arc<Seat>)>);
 
 impl Place {
-    /// The client has shown a token, or a key, that the state knows: the place is its own from now on.
+    /// Protects the connection from eviction. Called when the client has presented a valid token or a known key.
     pub fn keep(&self) {
         let Some((connections, seat)) = &self.0 else { return };
-        // It may have made room just before.
+        // The connection may have just been evicted.
         if !seat.is_known.load(Ordering::Relaxed) && connections.lock().strangers.remove(&seat.number).is_some() {
             seat.is_known.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Ends when the place is another one's.
+    /// Waits until the connection is evicted, and returns the error with which to close it.
     pub(super) async fn left(self) -> io::Error {
         match &self.0 {
             Some((_, seat)) => seat.left.notified().await,
@@ -82,12 +83,12 @@ impl Place {
         }
         io::Error::new(
             io::ErrorKind::ConnectionAborted,
-            "the port was full, and this connection had shown no valid token: it has made room for another one",
+            "this connection was evicted because the port reached its connection limit and the client had not presented a valid token",
         )
     }
 }
 
-/// Where a connection sits says nothing of who is at its other end.
+/// All slots compare equal, because the slot is not part of a peer's identity.
 impl PartialEq for Place {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -102,19 +103,19 @@ impl fmt::Debug for Place {
     }
 }
 
-/// Which bound a connection would exceed.
+/// The limit that a new connection would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TooMany {
-    /// Of this client address.
+    /// The limit per client address.
     OfAddress,
-    /// Of all clients together.
+    /// The listener's total limit.
     InTotal,
-    /// Of this process, as the system has it.
+    /// The listener's quota of the process's open file limit.
     OfProcess,
 }
 
 impl TooMany {
-    /// The stable code, for metrics.
+    /// Returns the stable reason code for metrics.
     pub(super) const fn code(self) -> &'static str {
         match self {
             Self::OfAddress => "too_many_of_address",
@@ -125,18 +126,18 @@ impl TooMany {
 }
 
 impl Connections {
-    /// No connections yet; `gauge` shows how many there are.
+    /// Creates an empty tracker that exports the number of open connections through `gauge`.
     pub(super) fn new(limits: Limits, share: Share, gauge: Gauge) -> Arc<Self> {
         Arc::new(Self { counts: Mutex::default(), limits, share, gauge, closed: Notify::new() })
     }
 
-    /// Counts one more, until the answer is dropped.
+    /// Admits a connection if the limits allow it. The connection is counted until the returned permit is dropped.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Result<Admitted, TooMany> {
         let client = client_of(address);
         let mut counts = self.lock();
         let Limits { connections, connections_per_address, .. } = self.limits;
         let (is_full, mut makes_room) = (counts.total >= connections, false);
-        // Where one client may have all places, the port is full, and not his share.
+        // If one client may use all slots, report a full listener instead of an exceeded per-address limit.
         if (!is_full || connections_per_address < connections)
             && counts.per_address.get(&client).is_some_and(|open| *open >= connections_per_address)
         {
@@ -164,7 +165,7 @@ impl Connections {
         Ok(Admitted { connections: self.clone(), place: Ok(seat), makes_room })
     }
 
-    /// Ends the connection that has been open longest without showing who its client is; whether there was one.
+    /// Evicts the oldest unauthenticated connection. Returns `false` if there is none.
     fn make_room(&self, counts: &mut Counts) -> bool {
         let Some((_, seat)) = counts.strangers.pop_first() else { return false };
         self.free(counts, seat.client);
@@ -173,14 +174,15 @@ impl Connections {
         true
     }
 
-    /// Waits until nearly all that have made room have closed.
+    /// Waits until at most [`LEAVING_MAX`] evicted connections are still open.
     pub(super) async fn room_is_free(&self) {
         while self.lock().leaving > LEAVING_MAX {
             self.closed.notified().await;
         }
     }
 
-    /// One of the places that are kept for monitoring. Few: the system's limit does not count them.
+    /// Admits a connection to one of the slots reserved for health checks. There are so few that they are not counted
+    /// against the file descriptor quota.
     fn spare(self: &Arc<Self>, counts: &mut Counts, beyond: TooMany) -> Result<Admitted, TooMany> {
         if counts.spare >= self.limits.spare {
             return Err(beyond);
@@ -189,12 +191,12 @@ impl Connections {
         Ok(Admitted { connections: self.clone(), place: Err(beyond), makes_room: false })
     }
 
-    /// How many are open, if it is time to say that no more are taken.
+    /// Returns the number of open connections if a warning about rejected connections is due.
     pub(super) fn closed_at(&self) -> Option<usize> {
         self.to_tell(1)
     }
 
-    /// How many are open, if it is time to say that strangers make room.
+    /// Returns the number of open connections if a warning about evictions is due.
     pub(super) fn crowded_at(&self) -> Option<usize> {
         self.to_tell(0)
     }
@@ -215,7 +217,7 @@ impl Connections {
             Ok(seat) if seat.is_known.load(Ordering::Relaxed) || counts.strangers.remove(&seat.number).is_some() => {
                 self.free(&mut counts, seat.client);
             }
-            // It has made room already.
+            // The connection was evicted, which already freed its slot.
             Ok(_) => {
                 counts.leaving -= 1;
                 self.closed.notify_one();
@@ -240,27 +242,27 @@ impl Connections {
     }
 }
 
-/// A connection that is counted.
+/// A permit for one admitted connection. Dropping it releases the connection's slot.
 #[derive(Debug)]
 pub(super) struct Admitted {
     connections: Arc<Connections>,
-    /// The bound that it is beyond, if it is for monitoring alone.
+    /// The connection's slot or, for a health-check-only connection, the limit that it exceeds.
     place: Result<Arc<Seat>, TooMany>,
     makes_room: bool,
 }
 
 impl Admitted {
-    /// Whether another one has ended for it.
+    /// Returns whether another connection was evicted to admit this one.
     pub(super) const fn makes_room(&self) -> bool {
         self.makes_room
     }
 
-    /// The bound that it is beyond: it is for monitoring alone.
+    /// Returns the limit that this connection exceeds, if it was admitted for health checks only.
     pub(super) fn beyond(&self) -> Option<TooMany> {
         self.place.as_ref().err().copied()
     }
 
-    /// Its place, for whoever learns who its client is.
+    /// Returns a handle to the slot, for the code that authenticates the client.
     pub(super) fn place(&self) -> Place {
         Place(self.place.as_ref().ok().map(|seat| (self.connections.clone(), seat.clone())))
     }
@@ -272,7 +274,8 @@ impl Drop for Admitted {
     }
 }
 
-/// What counts as one client: an IPv4 address, or an IPv6 network of 64 bits, which is what one host is given.
+/// Maps an address to the key for per-client limits: an IPv4 address, or an IPv6 /64 network, which is the usual
+/// allocation for one host.
 fn client_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),

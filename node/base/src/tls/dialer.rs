@@ -1,4 +1,4 @@
-//! Connects to other servers of this cluster, and makes sure that exactly the dialled one answers.
+//! Connects to other servers of this cluster over mTLS, and verifies that the peer is exactly the intended server.
 
 use std::{io, sync::Arc};
 
@@ -35,7 +35,7 @@ pub struct ServerDialer {
 }
 
 impl ServerDialer {
-    /// Dials over `network`, showing `identity`, and believing `trust`.
+    /// Creates a dialer that connects over `network`, presents `identity`, and verifies peers against `trust`.
     pub fn new(
         network: Arc<dyn Network>,
         identity: Arc<ServerIdentity>,
@@ -47,26 +47,27 @@ impl ServerDialer {
         Self { dialing: Arc::new(MutualDialing { port: Port::Raft, network, identity, clock, metrics, taps }), trust }
     }
 
-    /// Connects to server `node` at `host:port`. The error of a refused peer holds a [`PeerRefusal`].
+    /// Connects to server `node` at `host:port`. If the peer's certificate is rejected, the error contains a
+    /// [`PeerRefusal`].
     pub async fn connect(&self, node: NodeId, address: &str) -> io::Result<Guarded<TlsStream<BoxedStream>>> {
         self.dialing.connect(Arc::new(MemberVerifier::new(self.trust.clone(), Some(node))), address).await
     }
 }
 
-/// What it takes to dial a port on which both sides show a server certificate.
+/// The shared mTLS dialing logic for the Raft and WAN ports.
 pub(super) struct MutualDialing {
-    /// The port that is dialled.
+    /// The kind of port that this dialer connects to.
     pub(super) port: Port,
     pub(super) network: Arc<dyn Network>,
     pub(super) identity: Arc<ServerIdentity>,
     pub(super) clock: TlsClock,
     pub(super) metrics: Arc<Metrics>,
-    /// Who looks on.
+    /// Observers of the plaintext that is sent. Only the simulator sets them.
     pub(super) taps: Option<Taps>,
 }
 
 impl MutualDialing {
-    /// Connects to whom the rule lets in at `host:port`, and counts a refusal.
+    /// Connects to `host:port` and verifies the peer with `rule`. A rejected peer is counted in metrics.
     pub(super) async fn connect(
         &self,
         rule: Arc<dyn LiveRule>,
@@ -88,7 +89,7 @@ impl MutualDialing {
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(explain)?;
         let peer = PeerConnection::of(stream.get_ref().1, rule, PeerSide::Server, &self.clock)?;
         if let Some(not_after) = peer.server.expired_at(self.clock.now()) {
-            warn!(server = %peer.server.id, %not_after, "a peer's certificate has expired; it was accepted as the recorded one or a newer one");
+            warn!(server = %peer.server.id, %not_after, "a peer's certificate has expired; the peer was accepted because its key is on record or its certificate is newer than the recorded one");
             self.metrics.count_expired_peer();
         }
         Ok(Guarded::new(stream, peer.ended(), self.taps.as_ref().map(|taps| taps(self.port))))

@@ -7,13 +7,12 @@ use rustls::AlertDescription;
 
 use super::peer::PeerRefusal;
 
-/// The peer was reachable, and TLS failed.
+/// A TLS failure with a peer that was reachable.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TlsFailure {
-    /// The other datacenter does not have this one in its federation.
+    /// The other datacenter does not list this datacenter as a member of its federation.
     #[error(
-        "this datacenter was removed from the federation, or has not finished joining; check `carrack federation list` in the primary. \
-         A removed datacenter joins again with a new federation token and empty data directories"
+        "this datacenter was removed from the federation, or has not finished joining; check `carrack federation list` in the primary. To rejoin, a removed datacenter needs a new federation token and empty data directories"
     )]
     NotFederated,
     /// This process rejected the peer's certificate.
@@ -25,13 +24,15 @@ pub enum TlsFailure {
 }
 
 impl TlsFailure {
-    /// The TLS failure among `error` and its causes. `None` for other errors, such as a refused connection or a timeout.
+    /// Searches `error` and its causes for a TLS failure. Returns `None` for other errors, such as a refused connection
+    /// or a timeout.
     pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
         find_cause(error).cloned().or_else(|| find_cause(error).cloned().map(Self::Refused))
     }
 }
 
-/// Replaces a rustls error, which prints `Debug` text. This must happen at the stream, because HTTP/2 keeps only the text.
+/// Replaces a rustls error, which prints as `Debug` text, with a readable one. This must happen at the stream level,
+/// because the HTTP/2 layer keeps only an error's text.
 pub(super) fn explain(error: io::Error) -> io::Error {
     if let Some(refusal) = PeerRefusal::inside(&error) {
         return io::Error::new(error.kind(), refusal.clone());
@@ -42,7 +43,8 @@ pub(super) fn explain(error: io::Error) -> io::Error {
     }
 }
 
-/// Like [`explain`], for the first read after a handshake with another datacenter. See `From<PeerRefusal> for rustls::Error`.
+/// Like [`explain`], for the first read after a handshake with another datacenter. A `handshake_failure` alert there
+/// means that this datacenter is not federated; see `From<PeerRefusal> for rustls::Error`.
 pub(super) fn explain_wan_rejection(error: io::Error) -> io::Error {
     match find_cause(&error) {
         Some(rustls::Error::AlertReceived(AlertDescription::HandshakeFailure)) => {

@@ -1,4 +1,4 @@
-//! What this server shows of itself: its certificate, swapped under live listeners and dialers when it is renewed.
+//! This server's TLS certificate and key. A renewed certificate is swapped in without restarting listeners or dialers.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ use rustls::{
 
 use crate::keys::server_keys::ServerCredential;
 
-/// The certificate that this server shows, on every port and as a client of other servers. Empty until the first one is
-/// there: handshakes fail until then.
+/// The certificate that this server presents on every port and as a client of other servers. Handshakes fail until the
+/// first certificate is set.
 #[derive(Debug, Default)]
 pub struct ServerIdentity {
     shown: ArcSwapOption<Shown>,
@@ -32,30 +32,30 @@ struct Shown {
     facts: CertificateFacts,
 }
 
-/// A certificate cannot be shown.
+/// An error from loading a TLS certificate and its key.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The chain is no PEM.
+    /// The chain is not valid PEM.
     #[error("the certificate chain cannot be read")]
     Pem(#[from] pem::PemError),
-    /// There is no certificate in it.
+    /// The chain contains no certificates.
     #[error("the certificate chain is empty")]
     Empty,
-    /// The first certificate cannot be read.
+    /// The leaf certificate cannot be parsed.
     #[error("the certificate cannot be read")]
     Certificate(#[from] CertificateError),
-    /// The key is not that of the certificate, or cannot be used.
+    /// The key does not match the certificate, or is unsupported.
     #[error("the key cannot be used with the certificate")]
     Key(#[source] rustls::Error),
 }
 
 impl ServerIdentity {
-    /// Shows this certificate from now on, in handshakes that begin after it.
+    /// Sets the certificate for all later handshakes.
     pub fn show(&self, credential: &ServerCredential) -> Result<(), IdentityError> {
         let chain = pem::decode_certificates(&credential.chain_pem)?;
         let first = chain.first().ok_or(IdentityError::Empty)?;
         let facts = CertificateFacts::read(first.as_bytes())?;
-        // Borrowed, because rustls wipes no key bytes that it is given to own.
+        // Pass the key by reference, because rustls does not zeroize key bytes that it owns.
         let pkcs8 = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(credential.key.expose_pkcs8()));
         let signing = any_supported_type(&pkcs8).map_err(IdentityError::Key)?;
         let key = CertifiedKey::new(chain.iter().map(certificate).collect(), signing);
@@ -64,12 +64,12 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// What the shown certificate says: what is served, not what is on disk.
+    /// Returns the parsed certificate that is currently presented, which may differ from the one on disk.
     pub fn facts(&self) -> Option<CertificateFacts> {
         self.shown.load().as_ref().map(|shown| shown.facts.clone())
     }
 
-    /// The key of the CA that has signed it, by the certificate behind it.
+    /// Returns the key ID of the issuing CA, taken from the second certificate in the chain.
     pub fn issuer(&self) -> Option<KeyId> {
         let key = self.key()?;
         CertificateFacts::read(key.cert.get(1)?.as_ref()).ok().map(|facts| facts.public_key.id)
@@ -96,7 +96,7 @@ impl ResolvesClientCert for ServerIdentity {
     }
 }
 
-/// A certificate as rustls takes it.
+/// Converts a DER certificate to the rustls type.
 pub(super) fn certificate(der: &Der) -> CertificateDer<'static> {
     CertificateDer::from(der.as_bytes().to_vec())
 }

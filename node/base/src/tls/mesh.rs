@@ -1,5 +1,5 @@
-//! The mutual TLS 1.3 connections of a proxy. The certificate, the trust bundles and the revocations change while the proxy runs, and open
-//! connections are verified again when they do.
+//! A proxy's mTLS connections, over TLS 1.3. The certificate, trust bundles and revocations can change while the proxy
+//! runs, and open connections are verified again when they do.
 
 mod trust;
 
@@ -32,10 +32,10 @@ use crate::{
     network::relay::{BoxedRelayStream, RelayStream},
 };
 
-/// The identity that the other end must present.
+/// The identity that the peer must present.
 #[derive(Clone, Debug)]
 pub enum ExpectedPeer {
-    /// A service of the own trust domain, in any datacenter.
+    /// A service in the local trust domain, in any datacenter.
     Service(Name),
     /// Exactly this SPIFFE ID.
     Id(SpiffeUri),
@@ -45,24 +45,23 @@ impl ExpectedPeer {
     fn check(&self, id: &SpiffeUri, trust: &Trust) -> Result<(), String> {
         match self {
             Self::Id(expected) if expected == id => Ok(()),
-            Self::Id(expected) => Err(format!("{expected} was expected, and this is {id}")),
+            Self::Id(expected) => Err(format!("{expected} was expected, but the peer is {id}")),
             Self::Service(expected) => match id.to_spiffe_id().filter(|_| trust.is_own(id)).map(|id| id.path) {
                 Some(SpiffePath::Service { service, .. }) if service == *expected => Ok(()),
                 _ if !trust.is_own(id) => Err(format!(
-                    "the service {expected} was expected, and this is {id} of another trust domain; to connect to it, use its full SPIFFE ID in \
-                     --upstream"
+                    "the service {expected} was expected, but the peer is {id} of another trust domain; to connect to it, use its full SPIFFE ID in --upstream"
                 )),
-                _ => Err(format!("the service {expected} was expected, and this is {id}")),
+                _ => Err(format!("the service {expected} was expected, but the peer is {id}")),
             },
         }
     }
 }
 
-/// Verifies the peer of a handshake against the current trust.
+/// Verifies the peer of a handshake against the current trust bundles and revocations.
 #[derive(Debug)]
 struct MeshVerifier {
     trust: watch::Receiver<Trust>,
-    /// `None` accepts any identity.
+    /// The required peer identity. If `None`, any trusted identity is accepted.
     expected: Option<ExpectedPeer>,
 }
 
@@ -82,7 +81,7 @@ fn chain(presented: &[CertificateDer<'_>]) -> Vec<Der> {
     presented.iter().map(|der| Der::from(&**der)).collect()
 }
 
-/// Replaces a handshake error by the verifier's reason, if the verifier caused it.
+/// Replaces a handshake error with the verifier's reason, if the verifier caused it.
 fn plain(error: io::Error) -> io::Error {
     match PeerRefusal::inside(&error) {
         Some(PeerRefusal::Leaf { reason }) => io::Error::other(reason.clone()),
@@ -96,7 +95,8 @@ impl RelayStream for TlsStream<BoxedRelayStream> {
     }
 }
 
-/// Completes a handshake. `generation` was read before it began, so a change during the handshake causes another verification.
+/// Completes a handshake. `generation` must be read before the handshake starts, so that a trust change during the
+/// handshake triggers another verification.
 async fn establish(
     handshake: impl Future<Output = io::Result<impl Into<TlsStream<BoxedRelayStream>>>>,
     usage: Usage,
@@ -108,7 +108,7 @@ async fn establish(
     Ok((Box::new(stream), peer))
 }
 
-/// The certificate that one workload presents, and the peers that it trusts.
+/// The mTLS state of one workload: the certificate that it presents and the peers that it trusts.
 pub struct Mesh {
     shown: Arc<ServerIdentity>,
     trust: watch::Sender<Trust>,
@@ -116,7 +116,7 @@ pub struct Mesh {
     accepting: Arc<ServerConfig>,
 }
 
-/// Connects to one other service.
+/// Opens mTLS connections to one upstream service.
 #[derive(Clone)]
 pub struct MeshDialer {
     config: Arc<ClientConfig>,
@@ -124,12 +124,13 @@ pub struct MeshDialer {
 }
 
 impl Mesh {
-    /// Handshakes fail until both [`Self::set_identity`] and [`Self::update_trust`] were called.
+    /// Creates an empty mTLS state. Handshakes fail until both [`Self::set_identity`] and [`Self::update_trust`] have
+    /// been called.
     pub fn new(clock: TlsClock) -> Self {
         let (shown, trust) = (Arc::new(ServerIdentity::default()), watch::Sender::new(Trust::default()));
         let anybody = Arc::new(MeshVerifier { trust: trust.subscribe(), expected: None });
         let mut accepting = ServerConfig::clone(&mutual_server(shown.clone(), anybody, &clock));
-        // What is spoken inside is between client and service.
+        // Disable ALPN, because the client and the service choose the application protocol, not the proxy.
         accepting.alpn_protocols.clear();
         Self { shown, trust, clock, accepting: Arc::new(accepting) }
     }
@@ -141,12 +142,12 @@ impl Mesh {
         Ok(())
     }
 
-    /// Replaces the bundles, and adds the revocations.
+    /// Replaces the trust bundles, and adds the revocations to those already known.
     pub fn update_trust(&self, update: TrustUpdate) {
         self.trust.send_modify(|trust| trust.update(update));
     }
 
-    /// Completes the handshake with a client of the own or of a federated trust domain.
+    /// Completes the handshake with a client from the local or a federated trust domain.
     pub async fn accept(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let generation = self.trust.borrow().generation();
         establish(TlsAcceptor::from(self.accepting.clone()).accept(stream), Usage::Client, generation).await

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection, and why somebody was not let in.
+//! The identity of a connection's peer, and the reasons for rejecting a peer.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -12,22 +12,23 @@ use uuid::Uuid;
 
 pub use super::connection_limits::Place;
 
-/// Who is at the other end: what handlers find in the extensions of a request.
+/// The identity of a connection's peer. Handlers read it from the request's extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The address that it connects from.
+    /// The peer's source address.
     pub address: SocketAddr,
-    /// The server that it has shown to be; `None` on ports where clients show no certificate.
+    /// The server ID that the peer authenticated as. `None` on ports without mTLS.
     pub server: Option<Arc<ServerId>>,
-    /// SHA-256 of the SubjectPublicKeyInfo of the key that it has shown to have, on the port where agents show one. Whose key that is,
-    /// the state says; what its certificate says counts for nothing.
+    /// The SHA-256 digest of the SubjectPublicKeyInfo of the key that an agent authenticated with. The replicated state
+    /// maps the key to an agent; the certificate's other contents are ignored.
     pub agent_key: Option<Digest>,
-    /// The connection's place on its port, to be kept when a request shows who the client is.
+    /// The connection's slot on its listener. A handler marks it as authenticated once a request identifies the client,
+    /// which protects the connection from eviction.
     pub place: Place,
 }
 
 impl PeerIdentity {
-    /// A client that has shown nothing.
+    /// Returns the identity of an unauthenticated client.
     pub fn unknown(address: SocketAddr) -> Self {
         Self { address, server: None, agent_key: None, place: Place::default() }
     }
@@ -36,14 +37,14 @@ impl PeerIdentity {
 /// A server whose certificate was verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedServer {
-    /// Who it is.
     pub id: ServerId,
-    /// What it was accepted by.
+    /// The basis on which the server was accepted.
     pub acceptance: Acceptance,
 }
 
 impl VerifiedServer {
-    /// When its certificate ended, if it was let in by its recorded key after that.
+    /// Returns the certificate's expiry time if the certificate has expired and the server was accepted by its recorded
+    /// key.
     pub(super) fn expired_at(&self, now: Timestamp) -> Option<Timestamp> {
         match self.acceptance {
             Acceptance::RecordedKey { not_after } if not_after < now => Some(not_after),
@@ -52,46 +53,42 @@ impl VerifiedServer {
     }
 }
 
-/// What a peer was accepted by.
+/// The basis on which a peer server was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
-    /// A certificate that is valid until then: the connection ends with it.
+    /// The peer has a valid certificate. The connection is closed when the certificate expires.
     Certificate {
-        /// Its last second.
+        /// The expiry time of the certificate (inclusive).
         not_after: Timestamp,
     },
-    /// Its certificate has expired, and its key is the one recorded for this member, or it is newer than the recorded one. The
-    /// connection does not end by itself.
+    /// The peer's key is the one recorded for this member, or its expired certificate is newer than the recorded one.
+    /// Certificate expiry does not close the connection.
     RecordedKey {
-        /// When the certificate ended.
+        /// The expiry time of the certificate.
         not_after: Timestamp,
     },
 }
 
-/// Why a peer was not let in.
+/// The reason why a peer was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefusal {
-    /// This server does not know its server CA yet.
+    /// This server has not loaded its server CA bundle yet.
     #[error("this server has no server CA bundle yet")]
     NoTrust,
-    /// The peer presents more certificates than any chain here has.
-    #[error("the peer presents {count} certificates, at most {count_max} are read")]
+    /// The peer's chain is longer than any chain that carrack issues.
+    #[error("the peer presented {count} certificates, and the limit is {count_max}")]
     ChainTooLong {
-        /// How many.
         count: usize,
-        /// The limit.
         count_max: usize,
     },
-    /// A workload's leaf does not lead to the bundle, or is not for this use.
-    #[error("the leaf does not verify against the bundle: {reason}")]
+    /// A workload's leaf does not chain to the trust bundle, or has the wrong key usage.
+    #[error("the leaf certificate does not verify against the trust bundle: {reason}")]
     Leaf {
-        /// What the verifier said.
         reason: String,
     },
-    /// The certificate does not chain to the server CA, or is not for this use.
+    /// The certificate does not chain to the server CA, or has the wrong key usage.
     #[error("the certificate does not verify against the server CA: {reason}")]
     Chain {
-        /// What the verifier said.
         reason: String,
     },
     /// No presented certificate is the pinned root.
@@ -100,133 +97,111 @@ pub enum PeerRefusal {
          server CA was replaced; check the address, or create a new token"
     )]
     NotPinned,
-    /// The certificate cannot be read.
+    /// The certificate cannot be parsed.
     #[error("the certificate cannot be read")]
     Unreadable(#[source] CertificateError),
-    /// The certificate does not name exactly one server.
-    #[error("the certificate names [{names}], not exactly one server")]
+    /// The certificate does not contain exactly one server ID.
+    #[error("the certificate must have exactly one URI SAN with a server ID, but has [{names}]")]
     NotAServer {
-        /// The URIs that it has, cut.
+        /// The certificate's URI SANs, truncated.
         names: String,
     },
-    /// A server of another cluster.
+    /// The peer belongs to another cluster.
     #[error(
         "the peer is a server of a different cluster ({found}, expected {expected}); check the address, and whether that datacenter was \
          bootstrapped again"
     )]
     OtherCluster {
-        /// Its cluster.
         found: Uuid,
-        /// The cluster here.
         expected: Uuid,
     },
-    /// A server of another datacenter.
-    #[error("the peer is a server of datacenter {found}, expected is {expected}")]
+    /// The peer belongs to another datacenter.
+    #[error("the peer is a server of datacenter {found}, but the expected datacenter is {expected}")]
     OtherDatacenter {
-        /// Its datacenter.
         found: Name,
-        /// The datacenter here.
         expected: Name,
     },
-    /// A server that was removed.
-    #[error("server {node} was removed from the cluster: its id is never accepted again")]
+    /// The peer was removed from this cluster.
+    #[error("server {node} was removed from the cluster, and its ID is never accepted again")]
     Removed {
-        /// Its id.
         node: NodeId,
     },
-    /// A server that another datacenter removed.
+    /// The peer belongs to another datacenter, which has removed it.
     #[error(
-        "{server} was removed from its datacenter: its id is never accepted again; a server that shall come back joins there anew, see `carrack members list` there"
+        "{server} was removed from its datacenter, and its ID is never accepted again; to bring the server back, join it to that datacenter as a new member (see `carrack members list` there)"
     )]
     RemovedElsewhere {
-        /// Who it is.
         server: ServerId,
     },
-    /// Not the server that was dialled.
-    #[error("the peer is server {found}, dialled was server {expected}")]
+    /// The peer is not the server that was dialed.
+    #[error("expected server {expected} at this address, but the peer is server {found}")]
     OtherServer {
-        /// Who answered.
         found: NodeId,
-        /// Who was dialled.
         expected: NodeId,
     },
-    /// The certificate has expired, its key is not the recorded one, and it is no newer than that one's.
+    /// The certificate has expired, its key is not the recorded one, and it is not newer than the recorded certificate.
     #[error(
         "the certificate of server {node} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise run \
          `carrack status` on that server"
     )]
     Expired {
-        /// Its id.
         node: NodeId,
-        /// When it expired.
         not_after: Timestamp,
     },
-    /// The certificate ended while the connection was open.
-    #[error("the certificate of {server} ended at {not_after}, and with it this connection")]
+    /// The certificate expired while the connection was open.
+    #[error("the connection was closed because the certificate of {server} expired at {not_after}")]
     Ended {
-        /// Who it was.
         server: ServerId,
-        /// When it ended.
         not_after: Timestamp,
     },
-    /// A server of a datacenter that is not trusted.
+    /// The peer belongs to a datacenter that is not trusted.
     #[error(
-        "the peer says that it is a server of datacenter {datacenter} (cluster {cluster}), which is not known here: it never joined, or was removed; `carrack federation list` shows those that are known"
+        "the peer claims to be a server of datacenter {datacenter} (cluster {cluster}), which is not in this federation: it never joined, or was removed; `carrack federation list` shows the federated datacenters"
     )]
     UnknownDatacenter {
-        /// Its datacenter.
         datacenter: Name,
-        /// Its cluster.
         cluster: Uuid,
     },
-    /// A server of another cluster under the name of a known datacenter.
+    /// The peer uses the name of a known datacenter, but belongs to another cluster.
     #[error(
-        "the peer says that it is a server of datacenter {datacenter} in cluster {found}, but the datacenter known by that name is cluster {expected}: if it was made anew, remove the former one (`carrack federation list`) and let it join again; otherwise give it another name"
+        "the peer claims to be a server of datacenter {datacenter} in cluster {found}, but the federated datacenter with that name is cluster {expected}; if the datacenter was recreated, remove the old one (see `carrack federation list`) and join it again; otherwise give it another name"
     )]
     OtherClusterOf {
-        /// The name.
         datacenter: Name,
-        /// Its cluster.
+        /// The peer's cluster.
         found: Uuid,
-        /// The cluster that is known here.
+        /// The cluster that is recorded for this datacenter name.
         expected: Uuid,
     },
-    /// A server of this datacenter on the port for others.
+    /// A server of this datacenter connected over the WAN port.
     #[error(
-        "server {node} is of this datacenter, {datacenter}: its servers reach each other at listen.raft, not at listen.wan"
+        "server {node} belongs to this datacenter ({datacenter}); servers in the same datacenter connect to listen.raft, not listen.wan"
     )]
     OwnDatacenter {
-        /// Its id.
         node: NodeId,
-        /// The datacenter here.
         datacenter: Name,
     },
-    /// The certificate does not chain to the server CA of the datacenter that it names, or is not for this use.
+    /// The certificate does not chain to the server CA of the datacenter that it claims, or has the wrong key usage.
     #[error(
-        "the peer says that it is a server of datacenter {datacenter}, but its certificate does not verify against that datacenter's server CA: {reason}; \
-         if its server CA was replaced after it expired, the datacenters must be federated again (docs/guides/servers.md)"
+        "the peer claims to be a server of datacenter {datacenter}, but its certificate does not verify against that datacenter's server CA: {reason}; if its server CA was replaced after it expired, the datacenters must be federated again (docs/guides/servers.md)"
     )]
     ChainElsewhere {
-        /// The datacenter that it names.
+        /// The datacenter that the certificate claims.
         datacenter: Name,
-        /// What the verifier said.
         reason: String,
     },
     /// The certificate of another datacenter's server has expired.
     #[error(
-        "the certificate of {server} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise its own \
-         datacenter must renew it, see `carrack status` there"
+        "the certificate of {server} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise that server's datacenter must renew the certificate (see `carrack status` there)"
     )]
     ExpiredElsewhere {
-        /// Who it is.
         server: ServerId,
-        /// When it expired.
         not_after: Timestamp,
     },
 }
 
 impl PeerRefusal {
-    /// The stable code of the reason, for metrics.
+    /// Returns the stable reason code for metrics.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::NoTrust => "no_trust",
@@ -247,13 +222,14 @@ impl PeerRefusal {
         }
     }
 
-    /// The refusal of a server whose certificate ended while it was connected.
+    /// Creates the refusal for a server whose certificate expired while it was connected.
     pub(super) fn expired(server: &VerifiedServer) -> Self {
         let (Acceptance::Certificate { not_after } | Acceptance::RecordedKey { not_after }) = server.acceptance;
         Self::Ended { server: server.id.clone(), not_after }
     }
 
-    /// The same, where the chain was verified against the server CA of that datacenter.
+    /// Attributes a chain error to the remote datacenter whose server CA was used. Other refusals are returned
+    /// unchanged.
     pub(super) fn of_datacenter(self, datacenter: &Name) -> Self {
         match self {
             Self::Chain { reason } => Self::ChainElsewhere { datacenter: datacenter.clone(), reason },
@@ -261,7 +237,7 @@ impl PeerRefusal {
         }
     }
 
-    /// The refusal inside the error of a handshake or of an ended connection, if that is what it was.
+    /// Extracts the refusal, if any, from the I/O error of a failed handshake or a closed connection.
     pub fn inside(error: &std::io::Error) -> Option<&Self> {
         let inner = error.get_ref()?;
         if let Some(refusal) = inner.downcast_ref() {
@@ -276,8 +252,9 @@ impl PeerRefusal {
     }
 }
 
-/// The variant selects the TLS alert, which is all that the peer learns. A datacenter outside the federation receives
-/// `handshake_failure`; every other refused peer receives `certificate_unknown`.
+/// Converts a refusal to a rustls error. The error's variant selects the TLS alert, which is all that the peer learns.
+/// A datacenter outside the federation receives `handshake_failure`; every other rejected peer receives
+/// `certificate_unknown`.
 impl From<PeerRefusal> for rustls::Error {
     fn from(refusal: PeerRefusal) -> Self {
         let is_outside = matches!(refusal, PeerRefusal::UnknownDatacenter { .. } | PeerRefusal::OtherClusterOf { .. });

@@ -1,5 +1,6 @@
-//! Who decides on a peer's certificates, and the one place that speaks rustls for all of them: both verifier traits, with
-//! signatures of TLS 1.3 only. The rules themselves know nothing of rustls.
+//! The traits for verifying a peer's certificates, and the adapter that implements rustls's client and server verifier
+//! traits for them. The adapter accepts only TLS 1.3 signatures. The rules themselves do not depend on the rustls
+//! verifier API.
 
 use std::{fmt, sync::Arc};
 
@@ -18,12 +19,12 @@ use super::{
     peer::{PeerRefusal, VerifiedServer},
 };
 
-/// The end of a connection at which the peer stands (RFC 5280 section 4.2.1.12).
+/// The peer's role in a TLS connection, which determines the required extended key usage (RFC 5280 section 4.2.1.12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PeerSide {
-    /// It has accepted the connection.
+    /// The peer accepted the connection.
     Server,
-    /// It has opened the connection.
+    /// The peer opened the connection.
     Client,
 }
 
@@ -35,8 +36,9 @@ impl PeerSide {
         }
     }
 
-    /// The purpose that the peer's own certificate must name. webpki asks the same of each CA certificate on the way or
-    /// of none, and a bridge between two roots names no purpose.
+    /// Returns the extended key usage that the peer's leaf must contain. It is checked separately, because webpki can
+    /// only require it of every CA certificate in the path or of none, and a cross-signed root has no extended key
+    /// usage.
     pub(super) fn purpose(self) -> Purpose {
         match self {
             Self::Server => Purpose::ServerAuth,
@@ -45,9 +47,9 @@ impl PeerSide {
     }
 }
 
-/// Decides who a peer is.
+/// Verifies a peer server's certificate chain and determines its identity.
 pub(super) trait PeerRule: fmt::Debug + Send + Sync {
-    /// Decides on the certificates that a peer has presented, its own first.
+    /// Verifies the chain that a peer presented, leaf first.
     fn verify(
         &self,
         presented: &[CertificateDer<'_>],
@@ -56,9 +58,9 @@ pub(super) trait PeerRule: fmt::Debug + Send + Sync {
     ) -> Result<VerifiedServer, PeerRefusal>;
 }
 
-/// Lets a peer in or not, whoever it is: all that rustls wants to know.
+/// Accepts or rejects a peer without returning its identity, which is all that rustls needs.
 pub(super) trait Admits: fmt::Debug + Send + Sync {
-    /// Decides on the certificates that a peer has presented, its own first.
+    /// Accepts or rejects the chain that a peer presented, leaf first.
     fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal>;
 }
 
@@ -68,18 +70,17 @@ impl<R: PeerRule + ?Sized> Admits for R {
     }
 }
 
-/// A rule whose decision may become another one while a connection is open.
+/// A peer rule whose decision can change while a connection is open.
 pub(super) trait LiveRule: PeerRule {
-    /// Tells of each change of what the rule goes by.
+    /// Subscribes to changes of the trust data that the rule depends on.
     fn changes(&self) -> watch::Receiver<u64>;
 }
 
-/// A rule as rustls asks for it.
+/// Adapts a rule to rustls's certificate verifier traits.
 #[derive(Debug)]
 pub(super) struct Verifier<R: ?Sized>(Arc<R>);
 
 impl<R: Admits + ?Sized> Verifier<R> {
-    /// Lets in whom the rule lets in.
     pub(super) fn new(rule: Arc<R>) -> Arc<Self> {
         Arc::new(Self(rule))
     }
@@ -96,8 +97,8 @@ impl<R: Admits + ?Sized> Verifier<R> {
     }
 }
 
-/// What every verifier of rustls must say about signatures. TLS 1.2 is never negotiated here, so nothing asks for its
-/// signatures.
+/// Implements the signature methods that every rustls verifier requires. These verifiers never negotiate TLS 1.2, so
+/// TLS 1.2 signatures are always rejected.
 macro_rules! tls13_signatures_only {
     () => {
         fn verify_tls12_signature(

@@ -1,4 +1,4 @@
-//! What the raft crate asks of TLS: a dialer, and the name of the server that sends a request.
+//! Connects the `raft` crate to TLS: provides its dialer, and identifies the server that sent each request.
 
 use std::io;
 
@@ -22,10 +22,11 @@ impl Dialer for ServerDialer {
     }
 }
 
-/// An interceptor for the services of the Raft port: tells them which server sends the request, as its certificate says.
+/// A gRPC interceptor for the Raft port. It adds the sender's node ID, taken from its certificate, to the request's
+/// extensions.
 pub fn name_peer(mut request: Request<()>) -> Result<Request<()>, Status> {
     let server = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.server.clone());
-    let server = server.ok_or_else(|| Status::unauthenticated("the connection has no server certificate"))?;
+    let server = server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
     request.extensions_mut().insert(PeerServer { node: server.node });
     Ok(request)
 }
@@ -41,7 +42,7 @@ mod tests {
     fn a_request_carries_the_node_id_of_its_peers_certificate_or_is_refused() {
         let address = "127.0.0.1:8300".parse().unwrap();
         let mut request = Request::new(());
-        // What a sender puts into its own request does not reach the extensions, so only the connection speaks.
+        // A sender cannot set request extensions, so the identity comes only from the connection.
         request.metadata_mut().insert("carrack-node", "9".parse().unwrap());
         assert_eq!(name_peer(request).unwrap_err().code(), tonic::Code::Unauthenticated);
 

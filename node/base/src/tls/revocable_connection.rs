@@ -1,5 +1,4 @@
-//! A connection that ends when what it was accepted by ends: at the expiry of the peer's certificate, and when the peer
-//! is no longer trusted.
+//! A connection that is closed when the peer's certificate expires or the peer is no longer trusted.
 
 use std::{
     future::Future,
@@ -23,7 +22,8 @@ use super::{
     tap::Tap,
 };
 
-/// A stream with an end of its own. It is looked at with each read, so reads must go on for it to take effect.
+/// A stream that fails once its termination future completes. The future is polled on each read, so termination takes
+/// effect only while the stream is being read.
 pub struct Guarded<S> {
     inner: S,
     end: Option<Pin<Box<dyn Future<Output = io::Error> + Send>>>,
@@ -32,12 +32,12 @@ pub struct Guarded<S> {
 }
 
 impl<S> Guarded<S> {
-    /// A stream that fails with `end`'s error as soon as there is one; what is sent on it goes to the tap too.
+    /// Wraps a stream so that it fails with the error from `end` once that future completes. Data written to the stream
+    /// is also copied to `tap`.
     pub(super) fn new(inner: S, end: impl Future<Output = io::Error> + Send + 'static, tap: Option<Tap>) -> Self {
         Self { inner, end: Some(Box::pin(end)), has_ended: false, tap }
     }
 
-    /// The stream inside.
     pub fn inner(&self) -> &S {
         &self.inner
     }
@@ -46,7 +46,7 @@ impl<S> Guarded<S> {
         &mut self.inner
     }
 
-    /// Shows the first `sent` bytes of what was to be sent.
+    /// Copies the first `sent` bytes of `slices` to the tap.
     fn show(&mut self, slices: &[io::IoSlice<'_>], mut sent: usize) {
         let Some(tap) = &mut self.tap else { return };
         for slice in slices {
@@ -117,10 +117,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
 }
 
 fn ended() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "the connection has ended with what it was accepted by")
+    io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was closed because the peer's certificate expired, the peer is no longer trusted, or the connection was evicted")
 }
 
-/// A server at the other end, and what it takes to look at it again.
+/// A connected peer server, with the data needed to verify it again.
 pub(super) struct PeerConnection {
     pub(super) server: VerifiedServer,
     presented: Vec<CertificateDer<'static>>,
@@ -130,7 +130,8 @@ pub(super) struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Who the peer of a finished handshake is. The rule has let it in; this asks it once more for the name.
+    /// Identifies the peer of a completed handshake. The rule has already accepted the peer, and runs again here to
+    /// obtain its identity.
     pub(super) fn of(
         session: &CommonState,
         rule: Arc<dyn LiveRule>,
@@ -143,10 +144,11 @@ impl PeerConnection {
         Ok(Self { server, presented, rule, side, clock: clock.clone() })
     }
 
-    /// Waits for the reason to end the connection: the certificate expires, or the rule refuses it by now.
+    /// Waits until the connection must be closed, because the certificate has expired or the rule now rejects the peer.
+    /// Returns the reason.
     pub(super) async fn ended(self) -> io::Error {
         let mut changes = self.rule.changes();
-        // What changed between the handshake and this subscription is looked at first.
+        // Verify once immediately, in case the trust data changed between the handshake and this subscription.
         changes.mark_changed();
         let expiry = expiry_of(&self.server, &self.clock);
         tokio::pin!(expiry);
@@ -163,10 +165,10 @@ impl PeerConnection {
     }
 }
 
-/// Waits for the end of the certificate that the peer was accepted by; for ever if it was accepted by its recorded key.
+/// Waits until the peer's certificate expires. Never completes if the peer was accepted by its recorded key.
 async fn expiry_of(server: &VerifiedServer, clock: &TlsClock) {
     match server.acceptance {
-        // The last second belongs to the certificate.
+        // `not_after` is inclusive, so the certificate is still valid during that second.
         Acceptance::Certificate { not_after } => sleep(not_after.since(clock.now()) + LAST_SECOND).await,
         Acceptance::RecordedKey { .. } => std::future::pending().await,
     }

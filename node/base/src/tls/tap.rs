@@ -1,12 +1,12 @@
-//! Who looks on at what this server says to other servers inside of TLS. On a real machine nobody does; the simulator searches it for
-//! private keys.
+//! Hooks that observe the plaintext that this server sends to other servers over TLS. Production sets none. The
+//! simulator uses them to check that no private key is sent.
 
 use std::sync::Arc;
 
 use crate::telemetry::labels::Port;
 
-/// Sees the plaintext that is sent on one connection, in its order.
+/// A callback that receives the plaintext sent on one connection, in order.
 pub type Tap = Box<dyn FnMut(&[u8]) + Send>;
 
-/// Makes the tap of each connection of a port, whichever side opened it.
+/// A factory that creates the tap for each incoming or outgoing connection on a port.
 pub type Taps = Arc<dyn Fn(Port) -> Tap + Send + Sync>;

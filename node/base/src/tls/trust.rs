@@ -1,5 +1,5 @@
-//! Whom this server takes for a server of its cluster: the server CA's bundle and the recorded members, swapped as one
-//! when the replicated state changes.
+//! The trust data for verifying servers of this cluster: the server CA bundle and the recorded members. Both are
+//! replaced atomically when the replicated state changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,39 +20,39 @@ use uuid::Uuid;
 
 use super::identity::certificate;
 
-/// The servers of this cluster, as the replicated state records them.
+/// The servers of this cluster, as recorded in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedServers {
-    /// This cluster.
     pub cluster: Uuid,
-    /// This datacenter.
     pub datacenter: Name,
-    /// The server CA's bundle, each root in DER.
+    /// The roots of the server CA, in DER.
     pub roots: Vec<Der>,
-    /// The digests of the SubjectPublicKeyInfos recorded for each member: of its certificate, and of its next one.
+    /// The SubjectPublicKeyInfo digests recorded for each member, covering its current certificate and its next one.
     pub keys: BTreeMap<NodeId, BTreeSet<Digest>>,
-    /// The first second of each member's certificate: one that begins later was signed after what this server knows.
+    /// The `not_before` time of each member's recorded certificate. A certificate with a later time was issued after
+    /// the state that this server has applied.
     pub certified_from: BTreeMap<NodeId, Timestamp>,
     /// The members that were removed.
     pub removed: BTreeSet<NodeId>,
 }
 
 impl TrustedServers {
-    /// Whether this is a recorded key of that member. A certificate of it needs no root then: the handshake shows who holds the key.
+    /// Returns whether `key` is recorded for the member `node`. A certificate with a recorded key needs no valid chain,
+    /// because the handshake proves possession of the key.
     pub(super) fn knows(&self, node: NodeId, key: &Digest) -> bool {
         self.keys.get(&node).is_some_and(|keys| keys.contains(key))
     }
 
-    /// Whether a server may be let in by a certificate that has expired: its key is recorded, or the server CA signed the
-    /// certificate after what this server knows. A server that missed renewals of the others, and then slept with them past the
-    /// end of every certificate, has no other way to know them.
+    /// Returns whether a server may be accepted with an expired certificate. This requires that its key is recorded, or
+    /// that the server CA issued the certificate after the state that this server has applied. A server that missed its
+    /// peers' renewals, and was then down with them until all certificates expired, has no other way to recognize them.
     pub(super) fn excuses_expiry(&self, node: NodeId, key: &Digest, not_before: Timestamp) -> bool {
         if self.keys.get(&node).is_some_and(|keys| keys.contains(key)) {
             return true;
         }
         match self.certified_from.get(&node) {
             Some(recorded) => not_before > *recorded,
-            // Ids are given in ascending order: a higher one was given later.
+            // Node IDs are assigned in ascending order, so a higher ID belongs to a server that joined later.
             None => {
                 let known = self.certified_from.keys().next_back().max(self.removed.last());
                 known.is_some_and(|last| node > *last) && !self.keys.contains_key(&node)
@@ -61,23 +61,22 @@ impl TrustedServers {
     }
 }
 
-/// A root of the bundle cannot be used.
+/// A root in the server CA bundle cannot be used as a trust anchor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("root {digest} of the server CA cannot be used as an anchor: {reason}")]
+#[error("root {digest} of the server CA cannot be used as a trust anchor: {reason}")]
 pub struct BadRoot {
-    /// SHA-256 of the certificate.
+    /// The SHA-256 digest of the certificate.
     pub digest: Digest,
-    /// What is wrong.
     pub reason: String,
 }
 
-/// The handle that verifiers read and the owner of the replicated state writes.
+/// A shared handle to the cluster's trust data. Verifiers read it, and the owner of the replicated state updates it.
 pub struct ServerTrust {
     current: ArcSwapOption<Trust>,
     changes: watch::Sender<u64>,
 }
 
-/// What verifiers use: the servers with their roots decoded.
+/// The trusted servers with their roots parsed into trust anchors, as used by verifiers.
 pub(super) struct Trust {
     pub(super) servers: TrustedServers,
     pub(super) anchors: Vec<TrustAnchor<'static>>,
@@ -90,7 +89,8 @@ impl Default for ServerTrust {
 }
 
 impl ServerTrust {
-    /// Replaces what is trusted. Connections that it does not cover any more end. A bundle with a bad root changes nothing.
+    /// Replaces the trust data. Open connections to peers that are no longer trusted are closed. If a root is invalid,
+    /// fails and changes nothing.
     pub fn replace(&self, servers: TrustedServers) -> Result<(), BadRoot> {
         if self.current.load().as_ref().is_some_and(|trust| trust.servers == servers) {
             return Ok(());
@@ -101,12 +101,12 @@ impl ServerTrust {
         Ok(())
     }
 
-    /// What is trusted now.
+    /// Returns the current trust data, or `None` if none has been set.
     pub(super) fn current(&self) -> Option<Arc<Trust>> {
         self.current.load_full()
     }
 
-    /// Tells of each replacement.
+    /// Subscribes to replacements of the trust data.
     pub(super) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -121,7 +121,7 @@ impl fmt::Debug for ServerTrust {
     }
 }
 
-/// A root as webpki takes it.
+/// Converts a root certificate to a webpki trust anchor.
 pub(super) fn anchor(root: &Der) -> Result<TrustAnchor<'static>, BadRoot> {
     let root_certificate = certificate(root);
     match webpki::anchor_from_trusted_cert(&root_certificate) {

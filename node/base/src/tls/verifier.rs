@@ -1,5 +1,5 @@
-//! Verifies servers: of this cluster by each other, and any by clients. What both share with the rule of other
-//! datacenters is here too: the path to an anchor, and the one server that a certificate names.
+//! Verifies server certificates, both between members of this cluster and on behalf of clients. Also contains the path
+//! validation and server ID parsing that the WAN verifier shares.
 
 use std::sync::Arc;
 
@@ -22,19 +22,20 @@ use super::{
     trust::{ServerTrust, Trust},
 };
 
-/// The most certificates that a peer may present: a leaf, a root, and a bridge for each in a rotation; the rest is cost.
+/// Maximum number of certificates that a peer may present. It covers a leaf, a root, and the cross-signed certificates
+/// of a rotation. Longer chains would only add verification cost.
 const CHAIN_LENGTH_MAX: usize = 8;
-/// How much of the foreign names in a certificate is worth repeating.
+/// Maximum number of characters of a certificate's unexpected URI SANs to quote in an error.
 const NAMES_SHOWN_CHARS: usize = 200;
 
-/// How a chain verified.
+/// The result of validating a chain that leads to a trust anchor.
 pub(super) enum ChainVerdict {
     Valid,
-    /// It was valid until then, and has no other fault.
+    /// The chain expired at this time, and is otherwise valid.
     ExpiredAt(Timestamp),
 }
 
-/// The members of this cluster, to be verified by each other.
+/// Verifies that a peer is a member of this cluster.
 #[derive(Debug)]
 pub(super) struct MemberVerifier {
     trust: Arc<ServerTrust>,
@@ -42,13 +43,14 @@ pub(super) struct MemberVerifier {
 }
 
 impl MemberVerifier {
-    /// Takes any member if `expected` is `None`.
+    /// Creates a verifier that accepts only the member `expected`, or any member if `expected` is `None`.
     pub(super) fn new(trust: Arc<ServerTrust>, expected: Option<NodeId>) -> Self {
         Self { trust, expected }
     }
 
-    /// A member is known by its recorded key, whichever root is above its certificate: the server CA has another one by now, or this server
-    /// has not heard of that. `None`: it is no recorded key.
+    /// Verifies a member by its recorded key, regardless of the root that its certificate chains to. This covers a
+    /// server CA root that has since been replaced, and a new root that this server has not learned of yet. Returns
+    /// `None` if the key is not recorded.
     fn verify_key(
         &self,
         trust: &Trust,
@@ -114,8 +116,8 @@ impl LiveRule for MemberVerifier {
     }
 }
 
-/// Verifies the path to an anchor, the dates and the use. A chain whose only fault is that it has expired is told apart:
-/// it is verified a second time, as of its own last second.
+/// Verifies the path to a trust anchor, the validity dates and the key usage. An expired chain is verified a second
+/// time as of its expiry, to determine whether expiry is its only defect.
 pub(super) fn verify_chain(
     presented: &[CertificateDer<'_>],
     anchors: &[TrustAnchor<'_>],
@@ -133,7 +135,9 @@ pub(super) fn verify_chain(
     };
     let mut time = unix(now);
     let mut verified = verify_at(time);
-    // The CA has signed it, so it is no later than now: one of the clocks was wrong. Each certificate of the chain may begin later still.
+    // Accept a certificate that is not valid yet by verifying it as of its `not_before`. The CA has already signed it,
+    // so a future date only means that a clock was wrong. Repeat this, because each certificate in the chain may start
+    // later still.
     for _ in presented {
         let Err(webpki::Error::CertNotValidYet { not_before, .. }) = verified else { break };
         time = not_before;
@@ -153,7 +157,7 @@ fn bad_chain(reason: &str) -> PeerRefusal {
     PeerRefusal::Chain { reason: reason.into() }
 }
 
-/// The one server that the first certificate names, by exactly one URI.
+/// Parses the server ID from the leaf certificate, which must have exactly one URI SAN.
 pub(super) fn read_server(
     presented: &[CertificateDer<'_>],
     side: PeerSide,
@@ -161,7 +165,7 @@ pub(super) fn read_server(
     let first = presented.first().ok_or_else(|| bad_chain("no certificate was presented"))?;
     let facts = CertificateFacts::read(first).map_err(PeerRefusal::Unreadable)?;
     if !facts.purposes.contains(&side.purpose()) {
-        return Err(bad_chain(&format!("the certificate is not for {}", side.purpose())));
+        return Err(bad_chain(&format!("the certificate lacks the extended key usage {}", side.purpose())));
     }
     let id = match facts.uris.as_slice() {
         [uri] => uri.parse().ok(),
@@ -176,14 +180,15 @@ pub(super) fn read_server(
     }
 }
 
-/// Verifies a server for a client: it chains to one of these anchors and is a server of that anchor's cluster.
+/// Verifies a server on behalf of a client. The certificate must chain to one of `anchors` and identify a server of
+/// that anchor's cluster.
 pub(super) fn verify_for_client(
     presented: &[CertificateDer<'_>],
     anchors: &[(TrustAnchor<'static>, CertificateFacts)],
     now: Timestamp,
 ) -> Result<VerifiedServer, PeerRefusal> {
     let (facts, id) = read_server(presented, PeerSide::Server)?;
-    // Only the roots of the server's own cluster vouch for it: a client may know several clusters.
+    // A client may trust several clusters, so use only the roots of the server's own cluster.
     let anchors: Vec<TrustAnchor<'_>> =
         anchors.iter().filter(|(_, root)| is_root_of(root, &id.cluster)).map(|(anchor, _)| anchor.clone()).collect();
     if anchors.is_empty() {
@@ -200,7 +205,8 @@ pub(super) fn verify_for_client(
     }
 }
 
-/// Whether this is a root of that cluster's server CA: it names the cluster's trust domain and nothing else.
+/// Returns whether `root` belongs to the server CA of `cluster`, which means that its only URI SAN is the cluster's
+/// trust domain.
 pub(super) fn is_root_of(root: &CertificateFacts, cluster: &Uuid) -> bool {
     root.uris == [format!("spiffe://{}", cluster_trust_domain(cluster))]
 }

@@ -1,4 +1,4 @@
-//! Connects to servers of other datacenters, and makes sure that a server of the dialled datacenter answers.
+//! Connects to servers of other datacenters over mTLS, and verifies that the peer belongs to the intended datacenter.
 
 use std::{io, sync::Arc};
 
@@ -23,7 +23,7 @@ pub struct WanDialer {
 }
 
 impl WanDialer {
-    /// Dials over `network`, showing `identity`, and believing `trust`.
+    /// Creates a dialer that connects over `network`, presents `identity`, and verifies peers against `trust`.
     pub fn new(
         network: Arc<dyn Network>,
         identity: Arc<ServerIdentity>,
@@ -35,16 +35,17 @@ impl WanDialer {
         Self { dialing: Arc::new(MutualDialing { port: Port::Wan, network, identity, clock, metrics, taps }), trust }
     }
 
-    /// Connects to any server of `datacenter` at `host:port`. The error of a refused peer holds a
-    /// [`PeerRefusal`](super::peer::PeerRefusal). The connection ends when its certificate does, or the trust in it.
+    /// Connects to any server of `datacenter` at `host:port`. If the peer's certificate is rejected, the error contains
+    /// a [`PeerRefusal`](super::peer::PeerRefusal). The connection is closed when the peer's certificate expires or is
+    /// no longer trusted.
     pub async fn connect(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
         let rule = WanVerifier::new(self.trust.clone(), Some(datacenter.clone()));
         Ok(Box::new(self.dialing.connect(Arc::new(rule), address).await?))
     }
 
-    /// Like [`Self::connect`], and waits for the server's first bytes, which an HTTP/2 server sends unprompted. In TLS 1.3 a client
-    /// learns only after its handshake that the server rejects its certificate. The error then holds a
-    /// [`TlsFailure`](super::error::TlsFailure).
+    /// Like [`Self::connect`], but also waits for the server's first bytes, which an HTTP/2 server sends unprompted. In
+    /// TLS 1.3, a client learns only after its handshake that the server has rejected its certificate. In that case the
+    /// error contains a [`TlsFailure`](super::error::TlsFailure).
     pub async fn connect_confirmed(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
         let rule = WanVerifier::new(self.trust.clone(), Some(datacenter.clone()));
         let mut stream = self.dialing.connect(Arc::new(rule), address).await?;

@@ -1,21 +1,21 @@
-//! What the services of the WAN port are told about who sends a request.
+//! Passes the identity of the sending server to the gRPC services on the WAN port.
 
 use carrack_authority::x509::ServerId;
 use tonic::{Request, Status};
 
 use super::peer::PeerIdentity;
 
-/// The server of another datacenter that sends a request: what a request may ask for depends on its datacenter.
+/// The remote server that sent a request. The request's permissions depend on that server's datacenter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerDatacenter {
-    /// Who it is, as its certificate says.
+    /// The server ID from the peer's certificate.
     pub server: ServerId,
 }
 
-/// An interceptor for the services of the WAN port: puts the [`PeerDatacenter`] into the extensions of each request.
+/// A gRPC interceptor for the WAN port. It adds the [`PeerDatacenter`] to the extensions of each request.
 pub fn name_datacenter(mut request: Request<()>) -> Result<Request<()>, Status> {
     let server = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.server.clone());
-    let server = server.ok_or_else(|| Status::unauthenticated("the connection has no server certificate"))?;
+    let server = server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
     request.extensions_mut().insert(PeerDatacenter { server: (*server).clone() });
     Ok(request)
 }
@@ -31,7 +31,7 @@ mod tests {
     fn a_request_carries_the_datacenter_of_its_peers_certificate_or_is_refused() {
         let address = "127.0.0.1:8302".parse().unwrap();
         let mut request = Request::new(());
-        // What a sender puts into its own request does not reach the extensions, so only the connection speaks.
+        // A sender cannot set request extensions, so the identity comes only from the connection.
         request.metadata_mut().insert("carrack-datacenter", "dc9".parse().unwrap());
         assert_eq!(name_datacenter(request).unwrap_err().code(), tonic::Code::Unauthenticated);
 

@@ -1,5 +1,6 @@
-//! Which other datacenters this server trusts, each by its own roots only: swapped as one when the replicated state
-//! changes. A root of one datacenter never vouches for a server of another, and a bad one never shuts out a second one.
+//! The trust data for other datacenters, replaced atomically when the replicated state changes. Each datacenter is
+//! verified only against its own roots. One datacenter's root can never authenticate another's server, and an invalid
+//! root does not affect any other root.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -21,65 +22,56 @@ use super::{
     verifier::is_root_of,
 };
 
-/// The most other datacenters: each keeps connections to this server, and
-/// [`Limits::WAN`](super::acceptor::Limits::WAN) has room for as many.
+/// Maximum number of other trusted datacenters. Each keeps connections to this server, and
+/// [`Limits::WAN`](super::acceptor::Limits::WAN) is sized for this number.
 pub const DATACENTERS_TRUSTED_MAX: usize = DATACENTERS_MAX;
-/// The most roots of one datacenter: its server CA has no more, and a path is looked for under each of them.
+/// Maximum number of trusted roots per datacenter. A server CA never has more, and path building tries each root.
 pub const ROOTS_TRUSTED_MAX: usize = ROOTS_MAX;
 
-/// Another datacenter, as the replicated state records it.
+/// Another datacenter, as recorded in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedDatacenter {
-    /// Its name.
     pub name: Name,
-    /// Its cluster.
     pub cluster: Uuid,
-    /// The bundle of its server CA, each root in DER.
+    /// The roots of the datacenter's server CA, in DER.
     pub roots: Vec<Der>,
-    /// Its servers, if it has told: those that it removed are let in no more.
+    /// The datacenter's servers, if it has reported them. Servers that it has removed are rejected.
     pub servers: Option<KnownServers>,
 }
 
-/// Something that is recorded of another datacenter and cannot be used. Everything else is.
+/// A recorded root or datacenter that is ignored. All other entries are still trusted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotTrusted {
-    /// A root.
-    #[error("a root of datacenter {datacenter} is passed over: its servers are verified by its other roots only")]
+    /// A root is invalid.
+    #[error("ignoring an invalid root of datacenter {datacenter}; its servers are verified against its other roots only")]
     Root {
-        /// Whose root it is.
         datacenter: Name,
-        /// Which one, and what is wrong.
         source: BadRoot,
     },
-    /// The roots after the limit.
-    #[error("datacenter {datacenter} has {count} roots: only the first {count_max} are trusted")]
+    /// The datacenter has too many roots, and the excess ones are ignored.
+    #[error("datacenter {datacenter} has {count} server CA roots; only the first {count_max} are trusted")]
     TooManyRoots {
-        /// Whose roots they are.
         datacenter: Name,
-        /// How many there are.
         count: usize,
-        /// The limit.
         count_max: usize,
     },
-    /// A second cluster of the same name.
-    #[error("datacenter {datacenter} is recorded a second time, as cluster {cluster}: only the first is trusted")]
+    /// Two clusters are recorded under the same datacenter name.
+    #[error("ignoring a duplicate record of datacenter {datacenter} with cluster {cluster}; only the first record is trusted")]
     NamedTwice {
-        /// The name.
         datacenter: Name,
-        /// The cluster that is passed over.
+        /// The cluster that is ignored.
         cluster: Uuid,
     },
-    /// A datacenter after the limit.
-    #[error("datacenter {datacenter} is passed over: at most {count_max} other datacenters are trusted")]
+    /// The datacenter exceeds the limit on trusted datacenters.
+    #[error("ignoring datacenter {datacenter}: at most {count_max} other datacenters can be trusted")]
     TooManyDatacenters {
-        /// Which one.
         datacenter: Name,
-        /// The limit.
         count_max: usize,
     },
 }
 
-/// The handle that the rule of the WAN port reads and the owner of the replicated state writes.
+/// A shared handle to the trust data for other datacenters. The WAN verifier reads it, and the owner of the replicated
+/// state updates it.
 pub struct WanTrust {
     own_datacenter: Name,
     own_cluster: Uuid,
@@ -87,7 +79,7 @@ pub struct WanTrust {
     changes: watch::Sender<u64>,
 }
 
-/// What the rule uses: the datacenters with their roots decoded.
+/// The trusted datacenters with their roots parsed into trust anchors, as used by the WAN verifier.
 #[derive(Default)]
 struct Datacenters {
     recorded: Vec<TrustedDatacenter>,
@@ -101,15 +93,17 @@ struct Anchored {
 }
 
 impl WanTrust {
-    /// What a server of this datacenter and cluster begins with: it trusts no other datacenter.
+    /// Creates the trust data for a server of `datacenter` and `cluster`. Initially no other datacenter is trusted.
     pub fn new(datacenter: Name, cluster: Uuid) -> Self {
         let (current, changes) = (ArcSwap::default(), watch::Sender::new(0));
         Self { own_datacenter: datacenter, own_cluster: cluster, current, changes }
     }
 
-    /// Replaces the datacenters that are trusted. Connections that they do not cover any more end. This server's own
-    /// datacenter is passed over: its servers speak on the Raft port. The answer is what cannot be used, told once: an
-    /// unchanged list changes nothing and answers nothing.
+    /// Replaces the trusted datacenters. Open connections to peers that are no longer trusted are closed. This server's
+    /// own datacenter is skipped, because its servers use the Raft port.
+    ///
+    /// Returns the entries that were ignored. If the list is unchanged, does nothing and returns no entries, so each
+    /// problem is reported only once.
     pub fn replace(&self, datacenters: Vec<TrustedDatacenter>) -> Vec<NotTrusted> {
         if self.current.load().recorded == datacenters {
             return Vec::new();
@@ -138,7 +132,8 @@ impl WanTrust {
         by_name
     }
 
-    /// The roots that may vouch for this server: those of exactly its datacenter and cluster.
+    /// Returns the trust anchors for `server`. Both its datacenter name and its cluster must match a trusted
+    /// datacenter.
     pub(super) fn anchors_for(&self, server: &ServerId) -> Result<Vec<TrustAnchor<'static>>, PeerRefusal> {
         let ServerId { datacenter, cluster, .. } = server;
         let current = self.current.load();
@@ -160,7 +155,7 @@ impl WanTrust {
         }
     }
 
-    /// Refuses a server that its datacenter has removed, for as long as its certificate lasts.
+    /// Rejects a server that its datacenter has removed, even if its certificate is still valid.
     pub(super) fn check_present(&self, server: &ServerId) -> Result<(), PeerRefusal> {
         let current = self.current.load();
         let known = current.by_name.get(&server.datacenter).and_then(|known| known.servers.as_ref());
@@ -172,7 +167,7 @@ impl WanTrust {
         }
     }
 
-    /// Tells of each replacement.
+    /// Subscribes to replacements of the trust data.
     pub(super) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -200,12 +195,12 @@ fn anchors(datacenter: &TrustedDatacenter, problems: &mut Vec<NotTrusted>) -> Ve
     usable
 }
 
-/// The root as an anchor, if it is a root of that cluster's server CA.
+/// Converts a root to a trust anchor. Fails unless it is a root of the server CA of `cluster`.
 fn root_anchor(root: &Der, cluster: &Uuid) -> Result<TrustAnchor<'static>, BadRoot> {
     let bad = |reason: String| BadRoot { digest: root.digest(), reason };
     let facts = CertificateFacts::read(root.as_bytes()).map_err(|error| bad(error.to_string()))?;
     if !facts.is_ca {
-        return Err(bad("it is no CA certificate".into()));
+        return Err(bad("it is not a CA certificate".into()));
     }
     if !is_root_of(&facts, cluster) {
         return Err(bad(format!("it is not a root of cluster {cluster}")));

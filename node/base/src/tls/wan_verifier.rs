@@ -1,5 +1,6 @@
-//! The rule of the WAN port: a server of another datacenter, verified against the roots of that datacenter alone. Unlike
-//! a member, it is never let in by a recorded key: its own datacenter renews its certificate without this one.
+//! The peer rule for the WAN port. It verifies a server of another datacenter against that datacenter's roots only.
+//! Unlike a cluster member, such a server is never accepted by a recorded key, because its own datacenter can renew its
+//! certificate without contacting this one.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::{
     wan_trust::WanTrust,
 };
 
-/// The servers of other datacenters, to be verified at either end of a connection.
+/// Verifies servers of other datacenters, on both incoming and outgoing connections.
 #[derive(Debug)]
 pub(super) struct WanVerifier {
     trust: Arc<WanTrust>,
@@ -22,7 +23,8 @@ pub(super) struct WanVerifier {
 }
 
 impl WanVerifier {
-    /// Takes a server of any trusted datacenter if `expected` is `None`.
+    /// Creates a verifier that accepts only servers of the datacenter `expected`, or of any trusted datacenter if
+    /// `expected` is `None`.
     pub(super) fn new(trust: Arc<WanTrust>, expected: Option<Name>) -> Self {
         Self { trust, expected }
     }
@@ -35,7 +37,7 @@ impl PeerRule for WanVerifier {
         now: Timestamp,
         side: PeerSide,
     ) -> Result<VerifiedServer, PeerRefusal> {
-        // What it says of itself is only believed under the roots of the datacenter that it says.
+        // The claimed identity is not trusted yet. It only selects the datacenter whose roots must verify the chain.
         let (facts, id) = read_server(presented, side)?;
         if let Some(expected) = self.expected.as_ref().filter(|expected| **expected != id.datacenter) {
             return Err(PeerRefusal::OtherDatacenter { found: id.datacenter, expected: expected.clone() });

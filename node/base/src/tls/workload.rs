@@ -1,5 +1,5 @@
-//! A handshake between two workloads of the mesh, as their proxies would make it: TLS 1.3, both sides show a leaf with its chain, and
-//! each verifies the other against its own bundle.
+//! Runs an in-memory mTLS handshake between two mesh workloads, as their proxies would. It uses TLS 1.3, both sides
+//! present a leaf with its chain, and each verifies the other against its own trust bundle.
 
 use std::sync::Arc;
 
@@ -29,47 +29,47 @@ use super::{
 };
 use crate::keys::server_keys::ServerCredential;
 
-/// What is on its way between the two ends at most: a flight with two chains.
+/// Size of the in-memory pipe between the two sides. It holds a handshake flight with two certificate chains.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// A workload with what it needs to be one.
+/// A workload's credentials and trust configuration for a test handshake.
 #[derive(Debug)]
 pub struct Workload {
-    /// Its leaf with its key, and what is served after the leaf.
+    /// The workload's private key and certificate chain, leaf first.
     pub credential: ServerCredential,
-    /// The roots that it trusts.
+    /// The roots that the workload trusts.
     pub roots: Vec<Der>,
-    /// The trust domain that it expects its peers in.
+    /// The trust domain that the workload's peers must belong to.
     pub trust_domain: TrustDomain,
 }
 
-/// What one side has verified of the other.
+/// The peer that one side of a handshake has verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// Who it is.
     pub id: SpiffeId,
-    /// The certificates that it has presented, its leaf first.
+    /// The certificate chain that the peer presented, leaf first.
     pub presented: Vec<CertificateFacts>,
 }
 
 /// A handshake between workloads failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// A leaf or its key cannot be shown.
-    #[error("a leaf cannot be shown")]
+    /// A leaf certificate or its key cannot be loaded.
+    #[error("cannot load a workload's certificate and key for the handshake")]
     Identity(#[from] IdentityError),
-    /// A certificate that was presented cannot be used.
-    #[error("a chain that was presented cannot be verified")]
+    /// A presented chain failed verification.
+    #[error("a presented certificate chain failed verification")]
     Chain(#[from] ChainError),
-    /// The side that accepts the connection ended it.
-    #[error("the side that was called ended the handshake")]
+    /// The handshake failed on the server side.
+    #[error("the TLS handshake failed on the server side")]
     Called(#[source] std::io::Error),
-    /// The side that opens the connection ended it.
-    #[error("the side that calls ended the handshake")]
+    /// The handshake failed on the client side.
+    #[error("the TLS handshake failed on the client side")]
     Calling(#[source] std::io::Error),
 }
 
-/// Lets two workloads connect, and answers whom the server and whom the client has seen.
+/// Runs an mTLS handshake between two workloads. Returns the peer that the server verified, then the peer that the
+/// client verified.
 pub async fn shake_hands(
     server: &Workload,
     client: &Workload,
@@ -92,7 +92,7 @@ pub async fn shake_hands(
 }
 
 impl Workload {
-    /// A workload from the PEM texts that it was given.
+    /// Creates a workload from its credential and its trusted roots in PEM.
     pub fn new(
         credential: ServerCredential,
         roots_pem: &str,
@@ -112,7 +112,7 @@ impl Workload {
     }
 }
 
-/// The rule of workloads: a leaf of the trust domain that leads to a root of the bundle.
+/// The peer rule for workloads. It requires a leaf in the trust domain that chains to a root in the bundle.
 #[derive(Debug)]
 struct MeshPeers {
     roots: Vec<Der>,

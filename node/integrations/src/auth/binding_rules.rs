@@ -1,4 +1,5 @@
-//! What binding rules give to whom: the selector chooses among logins, the bind name says what they get.
+//! Evaluates binding rules. A rule's selector determines which logins it applies to, and its bind name determines the
+//! identity, role or policy that they receive.
 
 use carrack_authority::{
     State,
@@ -15,7 +16,7 @@ use serde_json::Value;
 
 use super::selector_cache::SelectorCache;
 
-/// What a login gets by one rule.
+/// The identity, role or policy that one binding rule grants to a login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Granted {
     Service(ServiceIdentity),
@@ -25,7 +26,7 @@ pub enum Granted {
 }
 
 impl Granted {
-    /// The namespace in which its token must lie.
+    /// Returns the namespace that the login's ACL token must belong to.
     pub fn namespace(&self) -> &str {
         match self {
             Self::Service(identity) => identity.service.namespace(),
@@ -34,7 +35,8 @@ impl Granted {
         }
     }
 
-    /// Whether a role of this name is meant by it, with or without its namespace.
+    /// Returns whether the grant's name equals `role`, with or without its namespace. Vault-compatible logins select
+    /// grants by role name.
     pub fn is_called(&self, role: &str) -> bool {
         let name = match self {
             Self::Service(identity) => identity.service.as_str(),
@@ -44,7 +46,7 @@ impl Granted {
         name == role || split(name).1 == role
     }
 
-    /// As people read it.
+    /// Describes the grant for messages.
     pub fn text(&self, state: &State) -> String {
         match self {
             // A bare name is ambiguous once there are other namespaces.
@@ -59,7 +61,8 @@ impl Granted {
     }
 }
 
-/// What a rule gives to who has proven these fields; `None`: it does not choose him. An error says why it gives nothing although it does.
+/// Applies a binding rule to the verified fields of a login. Returns `None` if the selector does not match. Fails with
+/// a reason if the rule is invalid, or if it matches but cannot grant anything.
 pub fn grant(
     rule: &BindingRule,
     fields: &Value,
@@ -71,7 +74,7 @@ pub fn grant(
     if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? {
         return Ok(None);
     }
-    let name = interpolated(&rule.name, fields).map_err(|why| format!("its BindName gives no name: {why}"))?;
+    let name = interpolated(&rule.name, fields).map_err(|why| format!("its BindName cannot be expanded: {why}"))?;
     let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());
     let stored = match name.split_once('/') {
         Some((DEFAULT_NAMESPACE, local)) if !local.contains('/') => local.to_owned(),
@@ -79,12 +82,13 @@ pub fn grant(
         None => join(namespace, &name),
     };
     Ok(Some(match rule.kind {
-        // A token that holds here alone is a service here alone.
+        // The identity needs no datacenter list, because a token that is valid only in this datacenter can act as the
+        // service only here.
         BindKind::Service => {
             let service = Name::parse_service("service", &stored).map_err(|error| error.to_string())?;
             let within = service.namespace();
             if !state.has_namespace(within) {
-                return Err(format!("there is no namespace `{within}`: `carrack namespace create {within}` makes it"));
+                return Err(format!("there is no namespace `{within}`; create it with `carrack namespace create {within}`"));
             }
             Granted::Service(ServiceIdentity { service, datacenters: Vec::new() })
         }
@@ -103,30 +107,30 @@ pub fn grant(
     }))
 }
 
-/// The variables in a bind name: `${value.service}`.
+/// Returns the names of the variables in a bind name, such as `value.service` for `${value.service}`.
 pub fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
     let mut found = Vec::new();
     let mut rest = name;
     while let Some((_, after)) = rest.split_once("${") {
-        let (variable, after) = after.split_once('}').ok_or("a variable begins with ${ and does not end")?;
+        let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
         found.push(variable.trim());
         rest = after;
     }
     Ok(found)
 }
 
-/// A bind name with the fields in it.
+/// Expands the variables in a bind name with the login's fields.
 pub fn interpolated(name: &str, fields: &Value) -> Result<String, String> {
     let (mut done, mut rest) = (String::new(), name);
     while let Some((before, after)) = rest.split_once("${") {
-        let (variable, after) = after.split_once('}').ok_or("a variable begins with ${ and does not end")?;
+        let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
         let value = variable.trim().split('.').try_fold(fields, |value, name| value.get(name));
         let value = value.and_then(Value::as_str).filter(|value| !value.is_empty());
-        let value = value.ok_or_else(|| format!("the login says nothing for `{}`", Given::new(variable)))?;
-        // Else what somebody is called would choose the namespace that the rule leaves out.
+        let value = value.ok_or_else(|| format!("the login has no value for `{}`", Given::new(variable)))?;
+        // Reject `/`, because otherwise a caller's name could select the namespace when the rule specifies none.
         if value.contains('/') {
             return Err(format!(
-                "the login says `{}` for `{}`, and no name has a `/`",
+                "the login has the value `{}` for `{}`, but a name must not contain `/`",
                 Given::new(value),
                 Given::new(variable)
             ));

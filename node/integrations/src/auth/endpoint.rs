@@ -1,4 +1,4 @@
-//! A server of a platform: where it is, and whose certificates count there.
+//! Builds HTTP clients for external endpoints, such as identity providers, from a URL and an optional CA certificate.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use rustls_pki_types::CertificateDer;
 /// The maximum number of redirects that one request follows.
 const REDIRECTS_MAX: usize = 10;
 
-/// A URL, and the CA of its server if the system's are not to count.
+/// An external endpoint: its URL, and an optional CA certificate that replaces the system trust store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Remote {
     pub url: String,
@@ -19,9 +19,10 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// What came over plain HTTP from another machine could be anybody's.
+    /// Validates the URL and the CA certificate. Plain HTTP is allowed only on loopback, because responses from a
+    /// remote host could be forged.
     pub fn check(&self) -> Result<(), String> {
-        let url = Url::parse(&self.url).map_err(|error| format!("the URL is refused: {error}"))?;
+        let url = Url::parse(&self.url).map_err(|error| format!("the URL is invalid: {error}"))?;
         if url.scheme() != "https" && !is_loopback_http(&url) {
             return Err("the URL must begin with https://".into());
         }
@@ -31,26 +32,27 @@ impl Remote {
     fn roots(&self) -> Result<Option<rustls::RootCertStore>, String> {
         let Some(ca) = &self.ca else { return Ok(None) };
         let certificates =
-            pem::decode_certificates(ca).map_err(|error| format!("the CA certificate is refused: {error}"))?;
+            pem::decode_certificates(ca).map_err(|error| format!("the CA certificate is invalid: {error}"))?;
         let mut roots = rustls::RootCertStore::empty();
         for certificate in &certificates {
             let added = roots.add(CertificateDer::from(certificate.as_bytes().to_vec()));
-            added.map_err(|error| format!("the CA certificate is refused: {error}"))?;
+            added.map_err(|error| format!("the CA certificate is invalid: {error}"))?;
         }
         Ok(Some(roots))
     }
 
-    /// A client that keeps its connections, follows no redirect, and gives up on a request after `within`.
+    /// Builds a client that reuses connections, follows no redirects, and times out requests after `within`.
     pub fn client(&self, within: Duration) -> Result<reqwest::Client, String> {
         self.build_client(within, Policy::none())
     }
 
-    /// A client for public documents such as key sets. It follows redirects, so it must never send a bearer token.
+    /// Builds a client for public documents such as key sets. It follows redirects, so it must never send a bearer
+    /// token.
     pub fn redirecting_client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
         self.build_client(timeout, redirect_policy(check_redirect))
     }
 
-    /// A client for a SPIFFE bundle endpoint with the `https_web` profile.
+    /// Builds a client for a SPIFFE bundle endpoint with the `https_web` profile.
     pub fn bundle_client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
         self.build_client(timeout, bundle_redirects())
     }
@@ -66,7 +68,8 @@ impl Remote {
                 builder.tls_backend_preconfigured(config.with_root_certificates(roots).with_no_client_auth())
             }
             None => {
-                // The system's roots. An error says that it is there already.
+                // Use the system trust store, which needs a default crypto provider. An error only means that a
+                // provider is already installed.
                 drop(provider.install_default());
                 builder
             }
@@ -78,7 +81,7 @@ impl Remote {
 /// Checks the URL of a SPIFFE bundle endpoint (SPIFFE Federation sections 5.2.1.1 and 5.2.2.1).
 /// Plain HTTP on loopback is allowed unless the endpoint must present an SVID.
 pub fn check_bundle_url(url: &str, requires_svid: bool) -> Result<(), String> {
-    let url = Url::parse(url).map_err(|error| format!("the URL is refused: {error}"))?;
+    let url = Url::parse(url).map_err(|error| format!("the URL is invalid: {error}"))?;
     if url.scheme() != "https" && (requires_svid || !is_loopback_http(&url)) {
         Err("the URL must begin with https://".into())
     } else if has_userinfo(&url) {
@@ -88,7 +91,7 @@ pub fn check_bundle_url(url: &str, requires_svid: bool) -> Result<(), String> {
     }
 }
 
-/// Follows a redirect only to a valid bundle endpoint URL.
+/// Returns a redirect policy that follows redirects only to valid bundle endpoint URLs.
 pub fn bundle_redirects() -> Policy {
     redirect_policy(|previous, target| {
         if has_userinfo(target) {
@@ -113,7 +116,8 @@ fn is_loopback_http(url: &Url) -> bool {
     url.scheme() == "http" && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
 }
 
-/// `previous` starts with the original URL. Plain HTTP is allowed only while every URL in the chain is HTTP on loopback.
+/// Checks a redirect target. `previous` starts with the original URL. Plain HTTP is allowed only while every URL in the
+/// chain is HTTP on loopback.
 fn check_redirect(previous: &[Url], target: &Url) -> Result<(), String> {
     if previous.len() > REDIRECTS_MAX {
         return Err(format!("the server sent more than {REDIRECTS_MAX} redirects"));
@@ -125,18 +129,19 @@ fn check_redirect(previous: &[Url], target: &Url) -> Result<(), String> {
     }
 }
 
-/// Why a request has no answer. The URL is left out: it is said elsewhere, or not for whoever asks.
+/// Describes a failed request without its URL. Callers either report the URL themselves or must not reveal it to the
+/// client.
 pub fn failed(error: reqwest::Error) -> String {
     chain_of(&error.without_url())
 }
 
-/// The body of an answer, if it is not longer than this.
+/// Reads a response body, and fails if it exceeds `bytes_max`.
 pub async fn body_of(mut answer: reqwest::Response, bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
     while let Some(part) = answer.chunk().await.map_err(failed)? {
         body.extend_from_slice(&part);
         if body.len() > bytes_max {
-            return Err(format!("the answer has more than {bytes_max} bytes"));
+            return Err(format!("the response has more than {bytes_max} bytes"));
         }
     }
     Ok(body)

@@ -1,4 +1,5 @@
-//! How a request reaches the API server of a Kubernetes cluster: over HTTPS. The simulator has clusters of its own.
+//! The HTTP client abstraction for Kubernetes API servers. Production uses HTTPS, and the simulator provides simulated
+//! clusters.
 
 use std::time::Duration;
 
@@ -7,42 +8,41 @@ use reqwest::header::CONTENT_TYPE;
 
 use super::endpoint::{Remote, body_of, failed};
 
-/// The longest answer: a review repeats what it was asked, an account has its annotations.
+/// Maximum size of an API server response. A TokenReview echoes its request, and a ServiceAccount includes its
+/// annotations.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
-/// What an API server is asked for.
+/// The method and body of a request to a Kubernetes API server.
 #[derive(Clone, Debug)]
 pub enum Asked {
-    /// What is there.
+    /// A GET request.
     Read,
-    /// To take this JSON.
+    /// A POST request with this JSON body.
     Post(Vec<u8>),
-    /// To make what is there into this JSON: a server-side apply.
+    /// A server-side apply of this JSON object.
     Apply(Vec<u8>),
 }
 
-/// What an API server answered.
+/// A response from a Kubernetes API server.
 pub struct ApiAnswer {
-    /// The HTTP status.
     pub status: u16,
-    /// The body.
     pub body: Vec<u8>,
 }
 
-/// The connections to one API server.
+/// A client for one Kubernetes API server.
 pub trait ApiClient: Send + Sync {
-    /// Asks for something at `path`, as the holder of `token`. The error says why there is no answer.
+    /// Sends a request to `path` with `token` as the bearer token. Fails with a reason if no response is received.
     fn send<'a>(&'a self, path: &'a str, asked: Asked, token: &'a str) -> BoxFuture<'a, Result<ApiAnswer, String>>;
 }
 
-/// The way to every API server.
+/// Creates clients for Kubernetes API servers.
 pub trait ApiServers: Send + Sync {
-    /// A client of the one at `url`, whose certificate is of `ca` (PEM), or of a CA that the system trusts. It gives up on a request
-    /// after `within`.
+    /// Creates a client for the API server at `url`. The server's certificate is verified against `ca` (PEM), or
+    /// against the system trust store if `ca` is `None`. Requests time out after `within`.
     fn client(&self, url: &str, ca: Option<&str>, within: Duration) -> Result<Box<dyn ApiClient>, String>;
 }
 
-/// The real ones.
+/// The production client factory, which connects over HTTPS.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Https;
 
@@ -66,7 +66,7 @@ impl ApiClient for HttpsClient {
             let request = match asked {
                 Asked::Read => self.client.get(url),
                 Asked::Post(body) => self.client.post(url).header(CONTENT_TYPE, "application/json").body(body),
-                // JSON is YAML, and this is the type that makes a patch an apply.
+                // This content type makes the PATCH a server-side apply. The JSON body is valid YAML.
                 Asked::Apply(body) => {
                     self.client.patch(url).header(CONTENT_TYPE, "application/apply-patch+yaml").body(body)
                 }

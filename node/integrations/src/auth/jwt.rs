@@ -1,4 +1,4 @@
-//! Auth methods of type `jwt`: their settings, which are Consul's, and the validation of a token's claims.
+//! Auth methods of type `jwt`: their Consul-compatible settings, and the validation of a token's claims.
 
 pub mod key_cache;
 mod mappings;
@@ -28,12 +28,12 @@ use self::{
 pub enum ConfigError {
     #[error(transparent)]
     Field(#[from] FieldError),
-    /// The prefix is Consul's.
+    /// The message prefix matches Consul's.
     #[error("Invalid Auth Method: {0}")]
     Invalid(String),
 }
 
-/// The source of a method's public keys.
+/// The source of an auth method's public keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum KeySource {
     /// `JWTValidationPubKeys`: each entry is PEM or a JWKS document.
@@ -41,7 +41,7 @@ pub(crate) enum KeySource {
     Remote(KeyEndpoint),
 }
 
-/// The settings of a method.
+/// The settings of a `jwt` auth method.
 #[derive(Clone, Debug)]
 pub struct JwtMethod {
     pub(crate) keys: KeySource,
@@ -55,7 +55,7 @@ pub struct JwtMethod {
 }
 
 impl JwtMethod {
-    /// The variables that selectors and bind names can use.
+    /// Returns the variables that selectors and bind names can use.
     pub fn variables(&self) -> Vec<String> {
         self.mappings.variables()
     }
@@ -78,7 +78,7 @@ impl JwtMethod {
         Some(format!("JWTValidationPubKeys: {}", static_keys(texts).ok()?.warning()?))
     }
 
-    /// Checks the header. This comes first, so that an unacceptable token never causes a key fetch.
+    /// Checks the token's header. This runs first, so that an unacceptable token never causes a key fetch.
     fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
         token.check(&self.algorithms).map_err(|error| error.to_string())
     }
@@ -102,7 +102,8 @@ impl JwtMethod {
         self.mappings.apply(&Value::Object(claims.all))
     }
 
-    /// As in Consul, only a discovery method without `BoundAudiences` skips the audience check.
+    /// Returns whether the audience check is skipped. As in Consul, this applies only to an OIDC discovery method
+    /// without `BoundAudiences`.
     pub fn accepts_any_audience(&self) -> bool {
         self.audiences.is_empty() && matches!(self.keys, KeySource::Remote(KeyEndpoint::Discovery(_)))
     }
@@ -119,11 +120,12 @@ impl JwtMethod {
         if audiences.iter().any(|audience| self.audiences.contains(audience)) {
             return Ok(());
         }
-        let state = if audiences.is_empty() { "is missing" } else { "names others" };
+        let state = if audiences.is_empty() { "is missing" } else { "lists only other audiences" };
         Err(format!("it is for none of the audiences {} (the claim `aud` {state})", self.audiences.join(", ")))
     }
 
-    /// At least one time claim is required. The leeways supply a missing start or end of the validity period.
+    /// Checks the token's validity period. At least one time claim is required. If the start or end is missing, it is
+    /// derived from the configured leeway.
     fn check_times(&self, claims: &VerifiedClaims, now: Timestamp) -> Result<(), String> {
         let Some(latest) = claims.issued_at.max(claims.not_before).max(claims.expires_at) else {
             return Err("it has none of the claims exp, nbf and iat".into());
@@ -134,7 +136,7 @@ impl JwtMethod {
         if now > expires_at.plus(self.clock_skew) {
             let source =
                 if claims.expires_at.is_none() { " (it has no `exp`, so ExpirationLeeway applies)" } else { "" };
-            return Err(format!("it has expired at {expires_at}{source}, and the current time is {now}"));
+            return Err(format!("it expired at {expires_at}{source}, and the current time is {now}"));
         }
         if now.plus(self.clock_skew) < valid_from {
             let is_derived = claims.not_before.or(claims.issued_at).is_none();

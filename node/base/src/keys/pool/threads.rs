@@ -1,4 +1,4 @@
-//! The executor of real servers: named threads that drain a bounded queue, several jobs at a time.
+//! The production executor for signing jobs: named threads that take batches of jobs from a bounded queue.
 
 use std::{
     collections::VecDeque,
@@ -10,17 +10,18 @@ use std::{
 
 use super::{Executor, Job, PoolError};
 
-/// The most jobs that a thread takes in one go: enough to make the lock rare, few enough to leave work for the others.
+/// Maximum number of jobs that a thread dequeues at once. It is large enough to keep lock contention low, and small
+/// enough to leave work for the other threads.
 const JOBS_A_TURN_MAX: usize = 16;
 
-/// A pool of threads. The threads end, after the jobs that they have taken, when it is dropped.
+/// A thread pool for signing jobs. When the pool is dropped, each thread finishes its current batch and exits.
 #[derive(Debug)]
 pub struct SigningThreads {
     queue: Arc<Queue>,
 }
 
 impl SigningThreads {
-    /// Starts `threads` threads behind a queue of `jobs_max`.
+    /// Starts `threads` worker threads with a queue that holds at most `jobs_max` jobs.
     pub fn start(threads: NonZero<usize>, jobs_max: usize) -> io::Result<Self> {
         let pool = Self { queue: Arc::new(Queue::new(jobs_max, threads.get())) };
         for number in 0..threads.get() {
@@ -96,12 +97,12 @@ impl Queue {
     fn work(&self) {
         let mut turn = Vec::with_capacity(JOBS_A_TURN_MAX);
         while self.take(&mut turn) {
-            // A job catches its own panics: it is made by `SigningPool::run`.
+            // A job cannot unwind into this thread, because `SigningPool::run` wraps it in `catch_unwind`.
             turn.drain(..).for_each(|job| job());
         }
     }
 
-    /// Waits for jobs and takes this thread's share of them. False: the pool was stopped.
+    /// Waits for jobs and moves this thread's share of them into `turn`. Returns `false` if the pool was stopped.
     fn take(&self, turn: &mut Vec<Job>) -> bool {
         let mut state = self.lock();
         while state.jobs.is_empty() {

@@ -1,7 +1,8 @@
-//! The X25519 recipients that are not secret to anybody: points of low order, whose shared secret is zero whatever the
-//! other key is (RFC 7748 section 6.1). The `age` crate panics when it seals to one, so a hostile joiner must not name it.
+//! Detects X25519 recipients that are low-order points. Their shared secret is zero for any other key, so they provide
+//! no secrecy (RFC 7748 section 6.1). The `age` crate panics when it encrypts to such a point, so a malicious joining
+//! server must not be able to register one.
 
-/// Whether a recipient that `age` has parsed and written names a point of low order.
+/// Returns whether a recipient is a low-order point. `age` must already have parsed and re-encoded the recipient.
 pub(super) fn has_low_order(recipient: &str) -> bool {
     let Some(mut point) = point(recipient) else { return true };
     // X25519 ignores the top bit of the last byte (RFC 7748 section 5).
@@ -9,7 +10,7 @@ pub(super) fn has_low_order(recipient: &str) -> bool {
     LOW_ORDER.contains(&point)
 }
 
-/// The 32 bytes in a Bech32 text whose checksum and length were checked before.
+/// Decodes the 32-byte point from a Bech32 recipient whose checksum and length have already been validated.
 fn point(recipient: &str) -> Option<[u8; 32]> {
     let symbols = recipient.strip_prefix("age1")?;
     let mut bytes = Vec::with_capacity(32);
@@ -29,7 +30,7 @@ fn point(recipient: &str) -> Option<[u8; 32]> {
 
 /// Bech32's alphabet, in the order of its values (BIP 173).
 const SYMBOLS: &[u8; 32] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
-/// The symbols of a Bech32 checksum.
+/// Length of a Bech32 checksum, in characters.
 const CHECKSUM_SYMBOLS: usize = 6;
 
 /// Every encoding of a point of low order on Curve25519 and its twist: 0, 1, the two of order 8, p - 1, p, p + 1.
@@ -55,7 +56,7 @@ const fn small(lowest: u8) -> [u8; 32] {
     point
 }
 
-/// 2^255 - 1 with its lowest byte replaced; the prime is 2^255 - 19, whose lowest byte is 0xed.
+/// Returns 2^255 - 1 with its lowest byte replaced. The field prime is 2^255 - 19, whose lowest byte is 0xed.
 const fn near_prime(lowest: u8) -> [u8; 32] {
     let mut point = [0xff; 32];
     point[0] = lowest;

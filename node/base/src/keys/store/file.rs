@@ -1,5 +1,5 @@
-//! Keeps keys as files of one directory: mode 0600 in a directory of mode 0700, each written beside its target, synced,
-//! renamed, and the directory synced.
+//! Stores keys as files with mode 0600 in a directory with mode 0700. Each write is atomic: write a temporary file,
+//! fsync it, rename it, and fsync the directory.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -16,21 +16,21 @@ const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 /// The permission bits of group and others.
 const OTHERS: u32 = 0o077;
-/// The end of the name of a file that is being written.
+/// Suffix of the temporary file that is written before the rename.
 const NEW_SUFFIX: &str = ".new";
 
-/// Keeps keys in a directory of the local file system.
+/// A key store backed by a local directory.
 #[derive(Debug)]
 pub struct FileKeyStore {
     directory: PathBuf,
 }
 
 impl FileKeyStore {
-    /// Opens the directory, makes it if there is none, and removes what a crash left half written.
+    /// Opens the key directory, creating it if necessary. Removes temporary files left by a crash.
     pub fn open(directory: &Path) -> Result<Self, KeyStoreError> {
         let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
         made.map_err(|source| io_error("make", directory, source))?;
-        let facts = fs::metadata(directory).map_err(|source| io_error("look at", directory, source))?;
+        let facts = fs::metadata(directory).map_err(|source| io_error("stat", directory, source))?;
         refuse_exposed(directory, &facts.permissions(), DIRECTORY_MODE)?;
         let store = Self { directory: directory.into() };
         store.remove_half_written()?;
@@ -72,11 +72,11 @@ impl KeyStore for FileKeyStore {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(io_error("open", &path, source)),
         };
-        let facts = file.metadata().map_err(|source| io_error("look at", &path, source))?;
+        let facts = file.metadata().map_err(|source| io_error("stat", &path, source))?;
         if !matches!(slot, KeySlot::ServerCertificate | KeySlot::AgentCertificate) {
             refuse_exposed(&path, &facts.permissions(), FILE_MODE)?;
         }
-        // The whole capacity is reserved first, so that no growth leaves a copy of the key in freed memory.
+        // Reserve the full capacity up front, so that no reallocation leaves a copy of the key in freed memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
         let read = file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
         read.map_err(|source| io_error("read", &path, source))?;
@@ -90,7 +90,7 @@ impl KeyStore for FileKeyStore {
         let path = self.path(slot);
         let new = self.directory.join(format!("{slot}{NEW_SUFFIX}"));
         write_synced(&new, bytes).map_err(|source| io_error("write", &new, source))?;
-        fs::rename(&new, &path).map_err(|source| io_error("put in place", &path, source))?;
+        fs::rename(&new, &path).map_err(|source| io_error("rename a temporary file to", &path, source))?;
         self.sync_directory()
     }
 
@@ -120,7 +120,7 @@ impl KeyStore for FileKeyStore {
 
 fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
-    // A file that a crash left keeps its old mode, so the mode is set again before the first secret byte.
+    // A temporary file left by a crash keeps its old mode, so set the mode again before writing the secret.
     file.set_permissions(Permissions::from_mode(FILE_MODE))?;
     file.write_all(bytes)?;
     file.sync_all()

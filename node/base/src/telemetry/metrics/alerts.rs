@@ -7,13 +7,13 @@ use super::{Metrics, register::Register};
 /// The current alerts of one server.
 #[derive(Clone, Copy, Debug)]
 pub struct AlertReading {
-    /// Compromised or tainted roots in the trust bundle.
+    /// The number of compromised or tainted roots in the trust bundle.
     pub compromised_roots: usize,
-    /// Whether one of them is the active root.
+    /// Whether the active root is compromised or tainted.
     pub is_active_root_compromised: bool,
     /// Whether the root rotation is stalled.
     pub is_rotation_stalled: bool,
-    /// Settings that must agree between servers and do not.
+    /// The number of settings that must be the same on all servers but differ.
     pub mismatched_settings: usize,
 }
 

@@ -1,22 +1,22 @@
-//! Where the metrics of one process are registered. A registry shows a metric only once it has a value; for the manual, tests have all.
+//! The metric registry. A Prometheus registry exports a metric only once it has a value, so test builds also record
+//! every registered metric for the manual's metrics reference.
 
 use prometheus_client::registry::{Metric, Registry};
 
-/// The registry, under the names that the manual lists.
+/// A Prometheus registry that adds the prefix `carrack` to each metric name.
 pub(super) struct Register {
     registry: Registry,
     #[cfg(test)]
     described: Vec<Described>,
 }
 
-/// A metric as the manual describes it.
+/// The description of a metric in the manual.
 #[cfg(test)]
 pub(super) struct Described {
-    /// Its name, without what the format adds for its kind.
+    /// The metric name, without a type suffix such as `_total`.
     pub(super) name: String,
     /// `counter`, `gauge`, `histogram` or `info`.
     pub(super) kind: String,
-    /// What it shows.
     pub(super) help: String,
 }
 

@@ -1,4 +1,4 @@
-//! What is counted where workloads are answered: on an agent, and on a server that plays one for its own machine.
+//! Metrics for serving workloads. They are recorded on agents, and on servers that act as the agent for their own host.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +21,7 @@ use crate::telemetry::labels::{
     TopicKind, Verdict,
 };
 
-/// What an agent and a server count both.
+/// The leaf cache and authorization metrics that both agents and servers export.
 #[derive(Default)]
 pub(super) struct HostMetrics {
     cached: Gauge,
@@ -35,15 +35,15 @@ pub(super) struct HostMetrics {
 
 impl HostMetrics {
     pub(super) fn register(&self, registry: &mut Register) {
-        registry.register("leaves_cached", "Leaves that are kept for local clients", self.cached.clone());
-        let help = "When the next kept leaf is renewed, in seconds since 1970; 0: none is kept";
+        registry.register("leaves_cached", "Leaf certificates cached for local clients", self.cached.clone());
+        let help = "Time of the next renewal of a cached certificate, as a Unix timestamp in seconds; 0 if the cache is empty";
         registry.register("leaf_next_renewal_timestamp_seconds", help, self.next_renewal.clone());
-        let help = "Requests of local clients for a leaf, by whether one was kept";
+        let help = "Certificate requests from local clients, by cache hit or miss";
         registry.register("leaf_requests", help, self.requests.clone());
-        registry.register("leaves_made", "Leaves that were made to be kept", self.made.clone());
-        registry.register("leaf_renewals", "Renewals of kept leaves by what became of them", self.renewals.clone());
-        registry.register("leaf_evictions", "Leaves that are kept no more, by reason", self.evictions.clone());
-        let help = "Decisions on connections, by what they rest on";
+        registry.register("leaves_made", "Leaf certificates issued and added to the cache", self.made.clone());
+        registry.register("leaf_renewals", "Renewals of cached certificates, by outcome", self.renewals.clone());
+        registry.register("leaf_evictions", "Certificates evicted from the leaf cache, by reason", self.evictions.clone());
+        let help = "Authorization decisions for connections, by verdict and basis";
         registry.register("authorize_decisions", help, self.decisions.clone());
         self.show_zeros();
     }
@@ -61,16 +61,16 @@ impl HostMetrics {
     }
 }
 
-/// The most pairs of client and service that have a line of their own in the metrics.
+/// Maximum number of client and service pairs that get their own time series.
 const FLOWS_MAX: usize = 1000;
 
-/// The label of an agent's failure counters. The values are constants of the caller.
+/// The label of an agent's failure counters. Callers pass values from a fixed set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FailureLabels {
     reason: &'static str,
 }
 
-/// What an agent alone shows.
+/// The metrics that only an agent exports.
 #[derive(Default)]
 pub(super) struct AgentMetrics {
     server: Gauge,
@@ -82,18 +82,18 @@ pub(super) struct AgentMetrics {
     socket_connections_refused: Counter,
     followed: Family<OfTopicKind, Gauge>,
     flows: Family<OfFlow, Counter>,
-    /// Those that have a line of their own.
+    /// The client and service pairs that have their own time series.
     known_flows: Mutex<BTreeSet<(String, String)>>,
 }
 
 impl AgentMetrics {
     pub(super) fn register(&self, registry: &mut Register) {
-        let help = "Which server is followed, counted from 1 in the list of servers; 0: none";
+        let help = "1-based position in the server list of the server that this agent streams updates from; 0 if there is none";
         registry.register("agent_stream_server", help, self.server.clone());
-        let help = "When a server was heard last, in seconds since 1970; 0: never";
+        let help = "Time of the last message from a server, as a Unix timestamp in seconds; 0 if there has been none";
         registry.register("agent_server_heard_timestamp_seconds", help, self.heard.clone());
-        registry.register("agent_streams_opened", "Streams that a server has opened", self.streams_opened.clone());
-        let help = "Failovers from a server that could not sign to one that could";
+        registry.register("agent_streams_opened", "Update streams that servers have opened for this agent", self.streams_opened.clone());
+        let help = "Failovers from a server that could not sign certificates to one that could";
         registry.register("agent_failovers", help, self.failovers.clone());
         let help = "Certificates for workloads that the agent failed to obtain or renew, by reason";
         registry.register("agent_issuance_failures", help, self.issuance_failures.clone());
@@ -104,13 +104,13 @@ impl AgentMetrics {
         drop(self.server_connection_failures.get_or_create(&FailureLabels { reason: "unreachable" }));
         let help = "Connections that the agent's socket refused because of a connection limit";
         registry.register("agent_socket_connections_refused", help, self.socket_connections_refused.clone());
-        registry.register("agent_topics_followed", "What is followed beside the bundle", self.followed.clone());
-        let help = "Connections and requests by client and service, as this agent has decided on them";
+        registry.register("agent_topics_followed", "Topics that this agent subscribes to in addition to the trust bundle, by kind", self.followed.clone());
+        let help = "Connections and requests that this agent has allowed or denied, by client and service";
         registry.register("agent_flows", help, self.flows.clone());
     }
 }
 
-/// What a server shows of its agents.
+/// The metrics that a server exports about its connected agents.
 #[derive(Default)]
 pub(super) struct AgentsMetrics {
     streams: Gauge,
@@ -119,50 +119,51 @@ pub(super) struct AgentsMetrics {
 
 impl AgentsMetrics {
     pub(super) fn register(&self, registry: &mut Register) {
-        registry.register("agent_streams", "Streams of agents that are open", self.streams.clone());
-        registry.register("agent_topics", "What they follow beside the bundle", self.topics.clone());
+        registry.register("agent_streams", "Open update streams from this server to agents", self.streams.clone());
+        registry.register("agent_topics", "Topics that agents subscribe to on this server in addition to the trust bundle", self.topics.clone());
     }
 }
 
-/// How an agent hears its servers.
+/// The status of an agent's update stream from the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AgentReading {
-    /// Which server it follows, counted from 1; 0: none.
+    /// The 1-based position in the server list of the server that the agent streams from, or 0 if there is none.
     pub server: usize,
-    /// When one was heard last.
+    /// The time of the last message from any server.
     pub heard_at: Option<Timestamp>,
-    /// How many tokens, destinations and other things it follows.
+    /// The number of subscribed topics of each kind.
     pub followed: [(TopicKind, usize); 3],
 }
 
 impl super::Metrics {
-    /// Counts a request for a leaf that may be kept.
+    /// Counts a leaf cache hit or miss.
     pub fn count_leaf_request(&self, result: LeafRequest) {
         self.host.requests.get_or_create(&OfLeafRequest { result }).inc();
     }
 
-    /// Counts a leaf that is kept from now on.
+    /// Counts a certificate that was issued and added to the leaf cache.
     pub fn count_leaf_made(&self) {
         self.host.made.inc();
     }
 
-    /// Counts the renewal of a kept leaf.
+    /// Counts a renewal of a cached certificate.
     pub fn count_renewal(&self, outcome: RenewalOutcome) {
         self.host.renewals.get_or_create(&OfRenewal { outcome }).inc();
     }
 
-    /// Counts a leaf that is kept no more.
+    /// Counts an eviction from the leaf cache.
     pub fn count_eviction(&self, reason: EvictionReason) {
         self.host.evictions.get_or_create(&OfEviction { reason }).inc();
     }
 
-    /// Counts a decision on a connection.
+    /// Counts an authorization decision for a connection.
     pub fn count_decision(&self, is_allowed: bool, ground: Ground) {
         let verdict = if is_allowed { Verdict::Allowed } else { Verdict::Denied };
         self.host.decisions.get_or_create(&OfDecision { verdict, ground: ground.as_str() }).inc();
     }
 
-    /// Counts a decision on an agent by client and service. Those beyond the bound share one line.
+    /// Counts an agent's authorization decision by client and service. Pairs beyond [`FLOWS_MAX`] share the time series
+    /// `other`.
     pub fn count_flow(&self, client: &ClientId, target: &Name, is_allowed: bool) {
         let pair = (client.to_string(), target.to_string());
         let is_known = {
@@ -174,13 +175,13 @@ impl super::Metrics {
         self.agent.flows.get_or_create(&OfFlow { source, destination, verdict }).inc();
     }
 
-    /// Shows the leaves that are kept.
+    /// Sets the size of the leaf cache and the time of its next renewal.
     pub fn show_leaves(&self, cached: usize, next_renewal: Option<Timestamp>) {
         self.host.cached.set(count(cached));
         self.host.next_renewal.set(next_renewal.map_or(0, |at| signed(at.seconds())));
     }
 
-    /// Counts a stream that a server has opened for this agent.
+    /// Counts an update stream that a server has opened for this agent.
     pub fn count_stream_opened(&self) {
         self.agent.streams_opened.inc();
     }
@@ -205,7 +206,7 @@ impl super::Metrics {
         self.agent.socket_connections_refused.inc();
     }
 
-    /// Shows how this agent hears its servers.
+    /// Updates the gauges for this agent's update stream.
     pub fn show_agent(&self, reading: &AgentReading) {
         self.agent.server.set(count(reading.server));
         self.agent.heard.set(reading.heard_at.map_or(0, |at| signed(at.seconds())));
@@ -214,7 +215,7 @@ impl super::Metrics {
         }
     }
 
-    /// Shows the agents of this server: their streams, and what they follow.
+    /// Sets the number of agent streams on this server and the number of topics that they subscribe to.
     pub fn show_agents(&self, streams: usize, topics: usize) {
         self.agents.streams.set(count(streams));
         self.agents.topics.set(count(topics));

@@ -15,19 +15,19 @@ use carrack_authority::{
     },
 };
 
-/// The most revoked serial numbers that a proxy remembers, which is the most that a secondary datacenter holds.
+/// Maximum number of revoked serial numbers that a proxy remembers. A secondary datacenter has the same limit.
 const REMEMBERED_SERIALS_MAX: usize = 2 * REVOCATIONS_MAX;
-/// The most revoked issuers that a proxy remembers.
+/// Maximum number of revoked issuers that a proxy remembers.
 const REMEMBERED_ISSUERS_MAX: usize = 2 * REVOKED_ISSUERS_MAX;
 
-/// The other end of a connection.
+/// The peer of a proxy's mTLS connection.
 #[derive(Clone, Debug)]
 pub struct MeshPeer {
-    /// The identity in its leaf.
+    /// The SPIFFE ID in the peer's leaf certificate.
     pub id: SpiffeUri,
-    /// The last second of its leaf.
+    /// The expiry time of the peer's leaf certificate (inclusive).
     pub not_after: Timestamp,
-    /// The certificates that it presented, the leaf first.
+    /// The certificate chain that the peer presented, leaf first.
     pub chain: Vec<Der>,
     serial: Serial,
     usage: Usage,
@@ -46,20 +46,20 @@ impl MeshPeer {
         Ok(Self { id, not_after: facts.not_after, chain, serial: facts.serial, usage, generation })
     }
 
-    /// The [`Trust::generation`] at the start of the handshake.
+    /// Returns the [`Trust::generation`] at the start of the handshake.
     pub(super) const fn generation(&self) -> u64 {
         self.generation
     }
 }
 
-/// The agent's current view.
+/// The trust bundles and revocations that the agent currently reports to a proxy.
 #[derive(Clone, Debug, Default)]
 pub struct TrustUpdate {
-    /// The roots of the own trust domain and of each federated one.
+    /// The roots of the local trust domain and of each federated trust domain.
     pub bundles: BTreeMap<TrustDomain, Vec<Der>>,
-    /// The revoked leaves of the own trust domain.
+    /// The serial numbers of revoked leaves in the local trust domain.
     pub revoked_serials: BTreeSet<Serial>,
-    /// The revoked issuers of the own trust domain.
+    /// The key IDs of revoked issuers in the local trust domain.
     pub revoked_issuers: BTreeSet<KeyId>,
 }
 
@@ -71,8 +71,8 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    /// Increases whenever a certificate path may have become invalid. Revoking a leaf does not increase it, so a batch of revocations
-    /// costs no signature verification.
+    /// Returns a counter that increases whenever a certificate path may have become invalid. Revoking a leaf does not
+    /// increase it, so a batch of revocations costs no signature verification.
     pub(super) const fn generation(&self) -> u64 {
         self.generation
     }
@@ -81,7 +81,7 @@ impl Trust {
         self.own.as_ref() == Some(id.trust_domain())
     }
 
-    /// Returns whether the trust domain changed.
+    /// Sets the local trust domain, and returns whether it changed.
     pub(super) fn set_own(&mut self, trust_domain: TrustDomain) -> bool {
         let has_changed = self.own.as_ref() != Some(&trust_domain);
         self.own = Some(trust_domain);
@@ -99,7 +99,7 @@ impl Trust {
         remember(&mut current.revoked_issuers, update.revoked_issuers, REMEMBERED_ISSUERS_MAX);
     }
 
-    /// Verifies a peer against the bundle of its own trust domain.
+    /// Verifies a peer against the bundle of the peer's trust domain.
     pub(super) fn verify(&self, peer: &MeshPeer, now: Timestamp) -> Result<(), String> {
         self.check_serial(peer)?;
         let roots = self.current.bundles.get(peer.id.trust_domain()).map_or(&[][..], Vec::as_slice);
@@ -111,7 +111,8 @@ impl Trust {
         verified.map_err(|reason| format!("the certificate of {} is rejected: {reason}", peer.id))
     }
 
-    /// Like [`Self::verify`], for a peer whose path was valid at the generation `verified_at`.
+    /// Re-verifies a peer whose path was valid at the generation `verified_at`. If the generation is unchanged, only
+    /// the leaf's revocation status is checked.
     pub(super) fn verify_again(&self, peer: &MeshPeer, verified_at: &mut u64, now: Timestamp) -> Result<(), String> {
         if std::mem::replace(verified_at, self.generation) == self.generation {
             self.check_serial(peer)
@@ -120,7 +121,9 @@ impl Trust {
         }
     }
 
-    /// The agent checks clients for revocations when it authorizes them, so that it counts the denial under the client's identity.
+    /// Returns whether the proxy itself checks this peer for revocation, which it does only for servers in the local
+    /// trust domain. The agent checks clients when it authorizes them, so that the denial is counted under the client's
+    /// identity.
     fn checks_revocations_of(&self, peer: &MeshPeer) -> bool {
         peer.usage == Usage::Server && self.is_own(&peer.id)
     }
@@ -132,13 +135,13 @@ impl Trust {
         Ok(())
     }
 
-    /// Requires a path that avoids every revoked issuer. The leaf's authority key identifier proves nothing, because the holder of a
-    /// stolen issuer key can write any value there.
+    /// Verifies a peer in the local trust domain, and requires a path that avoids every revoked issuer. The leaf's
+    /// authority key identifier proves nothing, because the holder of a stolen issuer key can write any value there.
     fn verify_own(&self, peer: &MeshPeer, roots: &[Der], now: Timestamp) -> Result<(), String> {
         let (leaf, above) = peer.chain.split_first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
         let mut above: Vec<&[u8]> = above.iter().map(Der::as_bytes).collect();
         let (revoked_issuers, mut revoked) = (&self.current.revoked_issuers, None);
-        // `verify_path` rejects a longer chain, and a path through a certificate that cannot be parsed.
+        // Overlong chains and unparsable certificates need no filtering here, because `verify_path` rejects them.
         if self.checks_revocations_of(peer) && !revoked_issuers.is_empty() && above.len() <= INTERMEDIATES_MAX {
             above.retain(|der| {
                 let key = CertificateFacts::read(der).ok().map(|facts| facts.public_key.id);
@@ -154,8 +157,9 @@ impl Trust {
     }
 }
 
-/// A revocation is never undone, but an agent can report fewer of them after it restarts: it may be an older release, or follow a server
-/// that lags. Entries are therefore dropped only at the bound, and then only those that the agent no longer reports.
+/// Merges the reported revocations into the known ones. A revocation is never undone, but an agent can report fewer
+/// after it restarts: it may be an older release, or be connected to a lagging server. Entries are therefore dropped
+/// only when `count_max` is exceeded, and then only those that the agent no longer reports.
 fn remember<T: Ord>(known: &mut BTreeSet<T>, mut reported: BTreeSet<T>, count_max: usize) {
     if known.union(&reported).count() > count_max {
         known.clear();

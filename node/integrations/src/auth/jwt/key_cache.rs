@@ -1,5 +1,5 @@
 //! Caches the key sets of identity providers. Each endpoint has at most one fetch in progress, which all logins share.
-//! The fetch is a task of its own, so it completes even if the login that started it is cancelled.
+//! The fetch runs in its own task, so it completes even if the login that started it is cancelled.
 
 mod fetch;
 
@@ -20,15 +20,17 @@ pub(crate) use self::fetch::KeyEndpoint;
 use self::fetch::ProviderKeys;
 use super::{KeySource, static_keys};
 
-/// A login refreshes older keys in the background, so that a key that the provider has withdrawn stops working.
+/// The age at which a login triggers a background refresh of cached keys, so that a key that the provider has withdrawn
+/// stops working.
 const REFRESH_AFTER: Duration = Duration::from_secs(300);
 /// Keys that could not be refreshed are discarded at this age.
 const KEY_AGE_MAX: Duration = Duration::from_secs(3600);
-/// The minimum pause between fetches while keys are cached. Anonymous clients can trigger a fetch with an unknown key ID.
+/// The minimum interval between fetches while keys are cached. It is needed because anonymous clients can trigger a
+/// fetch with an unknown key ID.
 const FETCH_PAUSE: Duration = Duration::from_secs(10);
-/// The minimum pause between fetches while no keys are cached and every login fails.
+/// The minimum interval between fetches while no keys are cached, during which every login fails.
 const FETCH_PAUSE_WITHOUT_KEYS: Duration = Duration::from_secs(2);
-/// Each auth method has at most one endpoint.
+/// Maximum number of cached endpoints. Each auth method has at most one.
 const ENDPOINTS_MAX: usize = METHODS_MAX;
 
 /// The reason why a token's signature was not verified.
@@ -43,7 +45,7 @@ pub enum VerifyError {
 /// A token with a valid signature.
 pub(crate) struct VerifiedToken<'a> {
     pub(crate) payload: VerifiedPayload<'a>,
-    /// The `issuer` of the discovery document that led to the key.
+    /// The `issuer` of the OIDC discovery document through which the key was found.
     pub(crate) discovered_issuer: Option<String>,
 }
 
@@ -88,7 +90,7 @@ struct CacheEntry {
     used_at: Instant,
 }
 
-/// The key sets of all auth methods with `JWKSURL` or `OIDCDiscoveryURL`.
+/// A cache of the key sets of all auth methods with `JWKSURL` or `OIDCDiscoveryURL`.
 #[derive(Default)]
 pub struct PlatformKeys {
     entries: Mutex<BTreeMap<KeyEndpoint, CacheEntry>>,
@@ -124,7 +126,7 @@ impl PlatformKeys {
         if latest.finished_at == cached.finished_at { result } else { latest.verify(endpoint, token) }
     }
 
-    /// Finds or creates the entry, and evicts the least recently used one if the cache is full.
+    /// Finds or creates the cache entry for an endpoint, and evicts the least recently used entry if the cache is full.
     fn state_of(&self, endpoint: &KeyEndpoint) -> watch::Sender<FetchState> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if entries.len() >= ENDPOINTS_MAX
@@ -142,7 +144,7 @@ impl PlatformKeys {
     }
 }
 
-/// Does nothing if a fetch is in progress or finished recently.
+/// Starts a background fetch of the endpoint's keys, unless one is in progress or finished recently.
 fn start_fetch(endpoint: &KeyEndpoint, state: &watch::Sender<FetchState>) {
     let is_started = state.send_if_modified(|state| {
         let may_fetch = state.may_fetch();
