@@ -1,4 +1,5 @@
-//! The edges: what clients of every kind see. Untrusted input becomes a verified type here, before it touches anything.
+//! The client-facing APIs: HTTP, gRPC, the agent's socket and the CA protocols of other service meshes. Untrusted input
+//! is parsed into validated types here, before any other code uses it.
 
 pub mod grpc;
 pub mod http;

@@ -1,4 +1,5 @@
-//! The CAs of other meshes, as their proxies call them: each proxy is who Kubernetes says that its token is of.
+//! Implements the CA protocols of Istio and Linkerd for their proxies. A proxy's identity is the service account that
+//! Kubernetes confirms for its token.
 
 pub mod istio;
 pub mod linkerd;
@@ -21,35 +22,35 @@ use carrack_integrations::auth::kubernetes::{
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-/// How long a server that has just started may take to hear what was decided while it was off.
+/// How long a newly started server waits to catch up with the Raft log before it reviews a token.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(7);
 
-/// Knows the proxies of one mesh.
+/// Authenticates the proxies of one mesh with Kubernetes TokenReviews, and issues their certificates.
 struct Reviewer {
     context: Arc<Context>,
     mesh: Arc<Mesh>,
-    /// For whom Kubernetes makes the tokens of these proxies. One for another audience proves nothing here.
+    /// The audience of this mesh's service account tokens. Tokens for any other audience are rejected.
     audience: &'static str,
 }
 
-/// Whose token was shown, and by whose word.
+/// The service account that a token belongs to, and the auth method that verified it.
 struct Reviewed {
     method: Name,
     account: Account,
 }
 
-/// Why a token proves nothing.
+/// The reason why a token review failed.
 enum Refusal {
-    /// It is not what it should be.
+    /// The token is invalid.
     Token(String),
-    /// Somebody else must do something first.
+    /// The token cannot be verified now, for a reason that the proxy cannot fix.
     Unavailable(String),
 }
 
 impl Reviewer {
     async fn review(&self, token: &str) -> Result<Reviewed, Refusal> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(Refusal::Token(format!("it has more than {TOKEN_BYTES_MAX} bytes")));
+            return Err(Refusal::Token(format!("the token has more than {TOKEN_BYTES_MAX} bytes")));
         }
         let caught_up = self.context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await;
         caught_up.map_err(|error| Refusal::Unavailable(error.to_string()))?;
@@ -89,14 +90,15 @@ impl Reviewer {
         let review = Review { method: reviewed.method.clone(), digest };
         let granted = Granted::Reviewed(Arc::new(review), identity);
         let keeper = Keeper::Server(self.context.identity.node);
-        // The slot is that of the key: a proxy that keeps its key has one leaf.
+        // Without an explicit slot, the slot is derived from the key, so a proxy that keeps its key has only one
+        // current certificate.
         let issued = self
             .context
             .desk
             .issue(IssueRequest { csr, granted, keeper, slot: None, ttl: life, dns_names: DnsNames::AsAsked })
             .await?;
         let issuance = &issued.issuance;
-        log::info!(identity = %issuance.identity, until = %issuance.not_after, "a proxy is certified");
+        log::info!(identity = %issuance.identity, until = %issuance.not_after, "issued a certificate to a mesh proxy");
         Ok(issued)
     }
 }

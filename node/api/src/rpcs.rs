@@ -1,7 +1,8 @@
-//! The methods of a gRPC service, without `#[async_trait]`. Under the lifetime bounds of that macro rustc keeps no proof that a type is `Send`,
-//! and proves it of a whole server several times for each method: that was most of the time to check this crate.
+//! Implements the methods of a gRPC service without `#[async_trait]`, to reduce compile time. With that macro's
+//! lifetime bounds, rustc cannot cache the proof that a type is `Send`, and repeats it for the whole server type
+//! several times per method. Those proofs would dominate the time to check this crate.
 
-/// Answers each method of tonic's trait with the service's own `async fn` of that name.
+/// Implements each method of a tonic service trait by delegating to the service's inherent `async fn` of the same name.
 macro_rules! rpcs {
     ($service:ty: $($name:ident($request:ty) -> $response:ty;)+) => {$(
         fn $name<'service: 'answer, 'answer>(

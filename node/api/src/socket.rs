@@ -1,5 +1,6 @@
-//! The agent's socket: programs of its host get their identity there without a token or a file, by SPIFFE's Workload API and by Envoy's
-//! discovery of secrets, and Envoy asks there who may connect. The kernel says who calls; binding rules say what he is.
+//! The agent's Unix socket. Programs on the host obtain their identity here without a token or a file, through the
+//! SPIFFE Workload API or Envoy's secret discovery service (SDS). Envoy also sends its authorization checks here. The
+//! kernel's peer credentials identify the caller, and binding rules determine its identity.
 
 pub mod authority_header;
 pub mod callers;
@@ -38,17 +39,18 @@ use self::{
 };
 use super::{grpc::host_server, http::agent_api::HostEdge};
 
-/// The largest question: a request's headers and its client's chain, which Envoy passes on.
+/// Maximum size of an SDS or authorization request. An authorization request from Envoy includes the HTTP headers and
+/// the client's certificate chain.
 const QUESTION_BYTES_MAX: usize = 256 * 1024;
 
-/// The agent's socket, before it is served.
+/// The agent's socket, bound but not yet serving.
 pub struct Socket {
     listener: Listener,
     identities: Arc<Identities>,
 }
 
 impl Socket {
-    /// Opens the socket.
+    /// Binds the socket at `path`.
     pub fn open(
         sockets: &dyn LocalSockets,
         path: &Path,
@@ -61,7 +63,7 @@ impl Socket {
         Ok(Self { listener, identities: Arc::new(Identities::new(edge, callers)) })
     }
 
-    /// Answers until it is told to stop.
+    /// Serves requests until `stopped` becomes true.
     pub async fn serve(self, mut stopped: watch::Receiver<bool>) {
         let Self { listener, identities } = self;
         let secrets = SecretDiscoveryServiceServer::new(Secrets::new(identities.clone()));
@@ -74,18 +76,19 @@ impl Socket {
         let serving = host_server().add_routes(routes).serve_with_incoming(accept(listener));
         tokio::select! {
             served = serving => if let Err(error) = served {
-                log::error!(%error, "the agent's socket is not served any more");
+                log::error!(%error, "the agent's socket server failed and has stopped");
             },
-            // An error means that the agent itself is gone: that is an end too. Streams are ended with it: their clients connect again.
+            // An error means that the agent dropped the sender, which also counts as shutdown. Open streams are closed,
+            // and their clients reconnect.
             _ = stopped.wait_for(|stopped| *stopped) => {}
         }
     }
 }
 
-/// Who is at the other end of the connection.
+/// Returns the peer credentials of the request's connection.
 fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
-    caller.ok_or_else(|| Status::internal("the connection does not say who calls"))
+    caller.ok_or_else(|| Status::internal("the connection has no peer credentials"))
 }
 
 impl From<NoIdentity> for Status {

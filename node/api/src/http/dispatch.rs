@@ -1,5 +1,5 @@
-//! From a request to its route: who may come in, the method, the token, the body, in this order; then the handler. The one
-//! place where an error becomes an answer and is logged.
+//! Dispatches HTTP requests. It checks the peer address, the method and the token, in that order, then reads the body
+//! and calls the route's handler. This is the only place where errors are logged and converted to responses.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -32,16 +32,16 @@ use super::{
     unsupported, vault,
 };
 
-/// How long a token that this server does not know may be looked for at the leader.
+/// Timeout for the linearizable read that looks up a token that this server has not applied yet.
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(2);
 
-/// What the listener for other trust domains serves.
+/// The paths that the bundle listener serves to other trust domains.
 const PUBLISHED: [&str; 3] = [trust_bundles::BUNDLE, jwt_svids::CONFIGURATION, jwt_svids::KEYS];
 
-/// What a removed server still answers: the rest it would answer from the state that it had.
+/// The paths that a server still serves after its removal from the cluster. All other paths would return stale state.
 const TELLS_REMOVAL: [&str; 5] = ["/livez", "/readyz", "/metrics", "/v1/agent/metrics", "/v1/carrack/status"];
 
-/// The router of one listener.
+/// Builds the router for one listener.
 pub(crate) fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
     let mut paths: BTreeMap<&'static str, Vec<&'static Route>> = BTreeMap::new();
     for route in ROUTES.iter().filter(|route| is_served(listener, route)) {
@@ -64,13 +64,13 @@ fn is_served(listener: Listener, route: &Route) -> bool {
         Listener::Monitoring => health::PATHS.contains(&route.path),
         Listener::Bundle => PUBLISHED.contains(&route.path),
         Listener::Wan => route.is_forwardable,
-        // An agent's host is not the machine of a server.
+        // ACL bootstrap is allowed only on a server's own machine, so it cannot be forwarded by an agent.
         Listener::Agents => route.is_forwardable && route.path != BOOTSTRAP,
     }
 }
 
-/// The answer to a request. What admits it lies on the heap until it is done, so that a blocking query, of which a server has thousands,
-/// keeps nothing but what its handler needs.
+/// Handles one request. The admission future is boxed and freed when it completes, so each of a server's thousands of
+/// blocking queries holds only the memory that its handler needs.
 fn respond(
     edge: Arc<Edge>,
     listener: Listener,
@@ -98,7 +98,8 @@ fn respond(
     }
 }
 
-/// Neither query nor variable parts of the path are logged: tokens stand in the one, and are pasted into the other.
+/// Logs a failed request. The query string and path variables are omitted: the query can contain a token, and users
+/// paste tokens into paths by mistake.
 fn log(method: &Method, path: &'static str, error: &HttpError) {
     let (status, code) = error.status_and_code();
     if status.is_server_error() {
@@ -108,13 +109,13 @@ fn log(method: &Method, path: &'static str, error: &HttpError) {
     }
 }
 
-/// A request that was let in.
+/// A request that passed admission, by where it is handled.
 enum Admitted {
-    /// Another datacenter has answered it.
+    /// The request was forwarded to another datacenter, which returned this response.
     Answered(Response),
-    /// It is answered here.
+    /// The request is handled locally.
     Here(Call),
-    /// It is tried here, and passed on to the primary if it is written there.
+    /// The request is tried locally first, and forwarded to the primary datacenter if only the primary can handle it.
     Written(Call, Box<(Passage, Parameters)>),
 }
 
@@ -146,7 +147,8 @@ async fn admit(
         }
         return passage.to(&edge, route, &parameters, datacenter).await.map(Admitted::Answered);
     }
-    // This includes requests from other datacenters. They cannot loop: only a secondary forwards them, and only to the primary.
+    // Requests that other datacenters forwarded can be forwarded again. They cannot loop, because only a secondary
+    // forwards them, and only to the primary.
     if !route.falls_back_to_primary {
         return Ok(Admitted::Here(Call { edge, route, peer, parameters, variable, body }));
     }
@@ -154,14 +156,14 @@ async fn admit(
     Ok(Admitted::Written(Call { edge, route, peer, parameters, variable, body }, passage))
 }
 
-/// A request whose body may be read.
+/// A request that passed the checks that run before its body is read.
 struct Entered {
     route: &'static Route,
     variable: Variable,
     parameters: Parameters,
 }
 
-/// Everything that is looked at before the body.
+/// Runs all checks that precede reading the request body.
 async fn enter(
     edge: &Edge,
     listener: Listener,
@@ -222,7 +224,8 @@ async fn answer_or_pass_on(call: Call, (passage, parameters): (Passage, Paramete
     }
 }
 
-/// The primary, if it is there that this is written: what holds in every datacenter, and what is not here but may be there already.
+/// Returns the primary datacenter if the request must be forwarded to it. That is the case for a write to global data,
+/// and for an object that was not found locally but may not have been replicated yet.
 fn written_in_primary(edge: &Edge, answered: &Result<Response, HttpError>) -> Option<Name> {
     match answered {
         Err(HttpError::Rejected(Rejection::InSecondary { primary, .. })) => Some(primary.clone()),
@@ -231,26 +234,26 @@ fn written_in_primary(edge: &Edge, answered: &Result<Response, HttpError>) -> Op
     }
 }
 
-/// Whether the caller's token is this datacenter's own: its secret is nobody else's business.
+/// Returns whether the caller's token is local to this datacenter. The secret of a local token must not be sent to
+/// another datacenter.
 fn is_local(edge: &Edge, parameters: &Parameters) -> bool {
     let applied = edge.context.replica.state();
     let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, edge.moment().now);
     caller.is_ok_and(|caller| caller.token().is_ok_and(|token| token.is_local))
 }
 
-/// What the holder of a local token is told when the primary would have to answer.
+/// Returns the error for a request that only the primary datacenter can handle, but that uses a local token.
 fn local_token(primary: &Name, answered: Result<Response, HttpError>) -> HttpError {
     match answered {
         Err(HttpError::Rejected(Rejection::InSecondary { what, .. })) => HttpError::PermissionDenied(format!(
-            "{what} is written in the primary datacenter `{primary}`, where a local token is unknown; use a token \
-             that holds in every datacenter"
+            "{what} can be changed only in the primary datacenter `{primary}`, where this datacenter's local tokens are not valid; use a global token, which is valid in every datacenter"
         )),
         Err(error) => error,
-        Ok(_) => HttpError::PermissionDenied("a local token is unknown in the primary datacenter".into()),
+        Ok(_) => HttpError::PermissionDenied("a local token is not valid in the primary datacenter".into()),
     }
 }
 
-/// Refuses a namespace on a route that would act outside of it.
+/// Rejects a request that names a non-default namespace if the route would act outside that namespace.
 fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpError> {
     let named = parameters.explicit_namespace.as_ref().filter(|named| !named.is_default());
     let Some(named) = named.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
@@ -259,31 +262,31 @@ fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpEr
             "auth methods and binding rules belong to `default` (to bind into the namespace, write the BindName `{named}/NAME`)"
         )
     } else {
-        "it is not limited to one namespace".into()
+        "this route is not scoped to a namespace".into()
     };
     Err(HttpError::BadRequest(format!(
-        "{} {} cannot apply to the namespace `{named}`: {reason}; send it without ?ns= and X-Consul-Namespace",
+        "{} {} cannot apply to the namespace `{named}`: {reason}; send the request without ?ns= and X-Consul-Namespace",
         route.method, route.path
     )))
 }
 
-/// A request from another datacenter must name this one in `?dc=`.
+/// Rejects a request that arrived from another datacenter and whose `?dc=` names a datacenter other than this one.
 fn refuse_hops(listener: Listener, datacenter: &str) -> Result<(), HttpError> {
     if listener != Listener::Wan {
         return Ok(());
     }
     let datacenter = Given::new(datacenter);
     Err(HttpError::BadRequest(format!(
-        "the request was passed on for the datacenter `{datacenter}`, which this one is not"
+        "the request was forwarded to the wrong datacenter: it is addressed to `{datacenter}`"
     )))
 }
 
-/// The listener without TLS is for this machine alone, whatever address it was bound to.
+/// Restricts the plaintext listener to loopback clients, regardless of the address that it is bound to.
 fn admit_peer(listener: Listener, peer: Option<SocketAddr>) -> Result<(), HttpError> {
     if listener != Listener::LoopbackHttp || peer.is_some_and(is_loopback) {
         return Ok(());
     }
-    Err(HttpError::PermissionDenied("this listener has no TLS and serves clients on its own machine alone".into()))
+    Err(HttpError::PermissionDenied("this listener has no TLS and accepts only loopback clients".into()))
 }
 
 pub(crate) async fn variable(request: &mut Request) -> Result<Option<String>, HttpError> {
@@ -315,8 +318,11 @@ fn check_caller(
     Ok((namespace, variable))
 }
 
-/// Refuses who lacks the route's right before his body is read; answers in which namespace he asks, and for what. A token or right that this server has not applied yet is
-/// looked for in the committed state: whoever was given a token may use it on every server at once.
+/// Rejects a caller that lacks the route's permission, before the body is read. Returns the request's namespace and the
+/// parsed path variable.
+///
+/// If the check fails on the local state, it is repeated after a linearizable read, so a new token or permission works
+/// on every server immediately.
 async fn admit_caller(
     edge: &Edge,
     route: &Route,
@@ -337,7 +343,8 @@ async fn admit_caller(
     let deadline = Instant::now() + LOOK_UP_WITHIN;
     match timeout_at(deadline, replica.read_linearizable(deadline)).await {
         Ok(Ok(applied)) => check(&applied),
-        // Without a leader nobody can tell whether it exists: a refusal for good would make its holder throw it away.
+        // Without a leader, it is unknown whether the token exists. Return a retryable error, because a permanent
+        // rejection would make the client discard the token.
         Ok(Err(error)) => Err(of_read(error)),
         Err(_) => Err(HttpError::NoLeader),
     }

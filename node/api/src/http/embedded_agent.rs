@@ -1,4 +1,5 @@
-//! The routes that Consul's agent answers for the workloads of its own machine. A server answers them too, for hosts without an agent.
+//! The routes that a Consul agent serves to workloads on its own machine. A carrack server also serves them, for hosts
+//! that have no agent.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,7 +29,7 @@ use super::{
     response::{Answer, content_hash},
 };
 
-/// Consul's answer for a leaf: the only one of all routes that holds a private key.
+/// Consul's response body for a leaf certificate. This is the only API response that contains a private key.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Leaf<'a> {
@@ -51,8 +52,7 @@ struct Leaf<'a> {
 /// `GET /v1/agent/connect/ca/leaf/<service>`
 pub(crate) async fn leaf(call: Call) -> Result<Response, HttpError> {
     if !call.peer.is_some_and(is_loopback) {
-        let text = "a leaf with its private key is given to clients on this machine alone; \
-                    make the key where it is used and ask with `carrack leaf get` or PUT /v1/carrack/sign";
+        let text = "this route returns a private key, so it accepts only loopback clients; generate the key where it is used, and request a certificate with `carrack leaf get` or PUT /v1/carrack/sign";
         return Err(HttpError::PermissionDenied(text.into()));
     }
     let service = call.service()?;
@@ -63,7 +63,7 @@ pub(crate) async fn leaf(call: Call) -> Result<Response, HttpError> {
         let served = call.edge.leaves.leaf(token.accessor, service).await.map_err(of_issue)?;
         let leaf = LeafAnswer::new(service, &served.leaf);
         if leaf.is_news(&call.parameters) || Instant::now() >= deadline {
-            // Issuing may have taken seconds: the token is checked again before the server sends a key.
+            // Issuance can take seconds, so the token is checked again before the server sends a private key.
             let age = call.local_view()?.freshness.staleness();
             return leaf.respond(&call.parameters, served.is_hit.then_some(age));
         }
@@ -75,11 +75,11 @@ pub(crate) async fn leaf(call: Call) -> Result<Response, HttpError> {
     }
 }
 
-/// A leaf with its key, as Consul's agents answer it.
+/// A leaf certificate and its private key, to be returned in the format of Consul's agent API.
 pub(crate) struct LeafAnswer<'a> {
     service: &'a Name,
     leaf: &'a KeptLeaf,
-    /// The hash of its certificates.
+    /// Hash of the leaf certificate and its chain.
     hash: String,
 }
 
@@ -89,12 +89,13 @@ impl<'a> LeafAnswer<'a> {
         Self { service, leaf, hash: content_hash(certificates.map(Der::as_bytes)) }
     }
 
-    /// Whether it differs from the leaf that the request has seen.
+    /// Returns whether this certificate differs from the one that the blocking query's index or hash refers to.
     pub(crate) fn is_news(&self, parameters: &Parameters) -> bool {
         parameters.is_newer(self.leaf.index) && parameters.is_other(&self.hash)
     }
 
-    /// The answer. `age`: how old a cached leaf may be; `None`: it was issued for this request.
+    /// Builds the response. `age` is the maximum staleness of a cached certificate, or `None` if the certificate was
+    /// issued for this request.
     pub(crate) fn respond(&self, parameters: &Parameters, age: Option<Duration>) -> Result<Response, HttpError> {
         let leaf = self.leaf;
         let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
@@ -123,7 +124,7 @@ fn uri(identity: &Identity) -> String {
     }
 }
 
-/// What the desk refused, as HTTP has it.
+/// Converts an issuance error to an HTTP error.
 pub(crate) fn of_issue(error: IssueError) -> HttpError {
     let text = error.to_string();
     match error {
@@ -133,7 +134,7 @@ pub(crate) fn of_issue(error: IssueError) -> HttpError {
         | IssueError::ForeignDnsName(_) => HttpError::BadRequest(text),
         IssueError::PermissionDenied { reason: Some(ErrorReason::TokenNotFound), .. } => HttpError::TokenGone,
         IssueError::PermissionDenied { reason: Some(ErrorReason::NamespaceNotFound), .. } => {
-            HttpError::NotFound(format!("{}: `carrack namespace create` makes one", without_denied_prefix(&text)))
+            HttpError::NotFound(format!("{}: create it with `carrack namespace create`", without_denied_prefix(&text)))
         }
         IssueError::PermissionDenied { .. } => HttpError::PermissionDenied(without_denied_prefix(&text).into()),
         IssueError::RateLimited { retry_after, .. } => HttpError::RateLimited { retry_after },
@@ -146,7 +147,8 @@ pub(crate) fn of_issue(error: IssueError) -> HttpError {
     }
 }
 
-/// `GET /v1/agent/self`: what clients read to learn the datacenter, and who may read this machine, about it.
+/// `GET /v1/agent/self`: returns the datacenter to any authenticated caller. A caller with `agent:read` on this node
+/// also gets the node's details.
 pub(crate) async fn about(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let own = &call.edge.context.identity;

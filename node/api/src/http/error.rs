@@ -1,5 +1,5 @@
-//! What goes wrong between a request and its answer, and the one function that makes HTTP of it. The body begins with
-//! Consul's text where its clients match on it; the stable machine code is in a header. No text here holds a secret.
+//! HTTP API errors and their conversion to responses. The response body starts with Consul's text wherever Consul
+//! clients match on it, and a header carries a stable machine-readable code. Error messages never contain secrets.
 
 use std::time::Duration;
 
@@ -25,46 +25,48 @@ use carrack_daemon::server::{
 };
 use carrack_integrations::auth::jwt::ConfigError;
 
-/// The header with the stable machine code of an error.
+/// The response header that carries an error's stable machine-readable code.
 pub const ERROR_CODE: HeaderName = HeaderName::from_static(service::ERROR_CODE);
-/// How long a client should wait before it asks a busy server again, unless something better is known.
+/// Default `Retry-After` delay for a busy or temporarily unavailable server.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The same where somebody has to make room on a disk first.
+/// `Retry-After` delay when servers are low on disk space, which an operator must free first.
 const ROOM_AFTER: Duration = Duration::from_secs(60);
-/// The same for who has used all of his share: it grows as what he has ends.
+/// `Retry-After` delay for a caller that has used up its quota. Quota becomes available again as the caller's
+/// certificates expire.
 const SHARE_RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// Why a request has no other answer.
+/// An error that the HTTP API returns to a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HttpError {
-    /// The request is wrong, whoever sent it.
+    /// The request is invalid, regardless of the caller's permissions.
     #[error("{0}")]
     BadRequest(String),
-    /// The body is no JSON object of the expected form.
+    /// The request body is not a JSON object of the expected form.
     #[error("Request decode failed: {0}")]
     BadBody(String),
-    /// A field that this route does not know.
+    /// The request body has a field that this route does not recognize.
     #[error("Request decode failed: {0}")]
     UnknownField(String),
-    /// The request asks for a feature of Consul that carrack does not have, or not yet.
+    /// The request uses a Consul feature that carrack does not implement.
     #[error("{0}")]
     NotImplemented(String),
-    /// The path is one of Consul's that carrack does not offer.
+    /// The path is a Consul or Vault route that carrack does not offer.
     #[error("{0}")]
     NotOffered(String),
-    /// The token's secret is nobody's, or its token has ended.
+    /// No token has the presented secret, or the token has expired.
     #[error("{ACL_NOT_FOUND}")]
     AclNotFound,
     /// The token expired or was deleted after the request was authenticated.
     #[error("{PERMISSION_DENIED}{ACL_NOT_FOUND}")]
     TokenGone,
-    /// Nobody logs in by an auth method that is not there: Consul's sentence.
+    /// A login names an auth method that does not exist. The message is Consul's.
     #[error("{AUTH_METHOD_NOT_FOUND} \"{}\" not found", Given::new(.0))]
     NoAuthMethod(String),
-    /// The token may not do that.
+    /// The token lacks the required permission.
     #[error("{PERMISSION_DENIED}{0}")]
     PermissionDenied(String),
-    /// The ACL bootstrap was requested from another machine or at an agent. The field is further advice, and may be empty.
+    /// ACL bootstrap was requested from a remote machine or through an agent. The field holds additional advice and may
+    /// be empty.
     #[error(
         "{PERMISSION_DENIED}the first management token is {BOOTSTRAP_NOT_LOCAL}: run `carrack acl bootstrap` there{0}"
     )]
@@ -78,82 +80,81 @@ pub enum HttpError {
     /// The requested intention does not exist.
     #[error("{INTENTION_NOT_FOUND}")]
     IntentionNotFound,
-    /// What the request names does not exist.
+    /// The requested object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The path exists, not with this method.
+    /// The path exists, but does not support the request's HTTP method.
     #[error("method {method} not allowed; allowed: {allowed}")]
     MethodNotAllowed {
-        /// The method.
         method: String,
-        /// Those of the path, as the header `Allow` has them.
+        /// The methods that the path supports, formatted for the `Allow` header.
         allowed: String,
     },
-    /// The body came too slowly.
+    /// The request body did not arrive before the timeout.
     #[error("the body did not arrive within {}", carrack_authority::time::readable(*.0))]
     BodyTimeout(Duration),
-    /// Somebody was faster, or what is there forbids it.
+    /// The request conflicts with a concurrent change or with the current state.
     #[error("{0}")]
     Conflict(String),
-    /// The body has too many bytes.
+    /// The request body exceeds the size limit.
     #[error("Request body too large, max size: {bytes_max} bytes")]
     BodyTooLarge {
-        /// The limit.
         bytes_max: usize,
     },
-    /// The server has enough to do.
+    /// The server is overloaded, or a rate limit was reached.
     #[error("{RATE_LIMITED}")]
     RateLimited {
-        /// When it may have room.
+        /// How long the client should wait before it retries.
         retry_after: Duration,
     },
-    /// The caller has all that he may have at a time. Consul's beginning, and what it is.
+    /// The caller has used up its quota. The message starts with Consul's rate limit text and then names the quota.
     #[error("{0}")]
     ShareUsed(String),
-    /// No server leads.
+    /// The cluster has no leader.
     #[error("{NO_LEADER}")]
     NoLeader,
-    /// It may have been done or not.
-    #[error("the outcome is unknown: {0}; it may have been done, read before you try again")]
+    /// The operation may or may not have been applied.
+    #[error("the outcome is unknown: {0}; the change may have been applied, so check the current state before you retry")]
     OutcomeUnknown(String),
-    /// It was not done, and may work later.
+    /// The operation was not applied, and a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
     /// The agent must forward the request, and cannot reach a server.
     #[error("a server {NO_SERVER_REACHABLE}: {0}")]
     NoServerReachable(String),
-    /// The identity provider or Kubernetes API server of an auth method cannot be used.
+    /// The identity provider or Kubernetes API server of an auth method is unavailable.
     #[error("{0}")]
     PlatformUnavailable(String),
-    /// Issuing is halted.
-    #[error("{HALTED}; an operator resumes it with `carrack ca unhalt`")]
+    /// Certificate issuance is halted.
+    #[error("{HALTED}; an operator can resume it with `carrack ca unhalt`")]
     Halted,
-    /// The primary, which may have halted issuing, was not heard for too long.
+    /// The primary datacenter has been unreachable for too long, so it is unknown whether it has halted issuance.
     #[error("{0}")]
     HaltUnknown(String),
-    /// Too few servers have free space for another record.
+    /// Too few servers have enough free disk space to store another record.
     #[error("{0}")]
     NoRoom(String),
-    /// The replicated state refused.
+    /// The replicated state machine rejected the command.
     #[error("{0}")]
     Rejected(Rejection),
-    /// Another datacenter is named that is not known here; Consul's status and sentence.
+    /// The request names an unknown datacenter. The status code and message are Consul's.
     #[error("{0}")]
     NoPath(String),
-    /// A defect of carrack's.
+    /// A bug in carrack.
     #[error("internal error: {0}")]
     Internal(String),
-    /// It was refused before its body was read: the connection ends with the answer.
+    /// Wraps an error that occurred before the request body was read. The connection is closed after the response.
     #[error("{0}")]
     BodyUnread(Box<HttpError>),
 }
 
-/// Whether a request has a body that stands in the way of the next request on its connection. Those of HTTP/2 do not.
+/// Whether a request has a body that, if left unread, blocks the next request on its connection. This never applies to
+/// HTTP/2.
 #[derive(Clone, Copy, Debug)]
 pub struct Unread(bool);
 
 impl Unread {
-    /// Of a request that has just come.
+    /// Inspects a request whose body has not been read yet.
     pub fn of(request: &Request) -> Self {
         Self(request.version() < Version::HTTP_2 && !request.body().is_end_stream())
     }
@@ -199,14 +200,14 @@ impl From<Rejection> for HttpError {
 }
 
 impl HttpError {
-    /// The status and the stable machine code.
+    /// Returns the HTTP status and the stable machine-readable error code.
     pub fn status_and_code(&self) -> (StatusCode, &'static str) {
         match self {
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::BadBody(_) => (StatusCode::BAD_REQUEST, "bad_body"),
             Self::UnknownField(_) => (StatusCode::BAD_REQUEST, "unknown_field"),
             Self::NotImplemented(_) => (StatusCode::NOT_IMPLEMENTED, "not_implemented"),
-            // Not 404: Consul's clients take that for "there is no such key", or service.
+            // Not 404, which Consul clients interpret as "the key or service does not exist".
             Self::NotOffered(_) => (StatusCode::NOT_IMPLEMENTED, "not_offered"),
             Self::AclNotFound | Self::NoAuthMethod(_) => (StatusCode::FORBIDDEN, "acl_not_found"),
             Self::PermissionDenied(_) | Self::TokenGone | Self::BootstrapNotLocal(_) | Self::NoBindingRule(_) => {
@@ -234,7 +235,7 @@ impl HttpError {
         }
     }
 
-    /// The specific cause, for the errors that clients handle specially.
+    /// Returns the specific cause, for the errors that clients handle specially.
     fn reason(&self) -> Option<ErrorReason> {
         Some(match self {
             Self::AclNotFound | Self::TokenGone => ErrorReason::TokenNotFound,
@@ -253,7 +254,7 @@ impl HttpError {
         })
     }
 
-    /// Marks a refusal that was sent before the request body was read.
+    /// Marks an error that occurred before the request body was read, so that the connection is closed if necessary.
     pub fn before_body(self, body: &Unread) -> Self {
         if body.0 { Self::BodyUnread(Box::new(self)) } else { self }
     }
@@ -273,7 +274,8 @@ impl HttpError {
     }
 }
 
-/// A refusal's own code, and the status that fits who is at fault.
+/// Returns the HTTP status and the error code for a rejection by the state machine. The status reflects whether the
+/// client or the server is at fault.
 fn of_rejection(rejection: &Rejection) -> (StatusCode, &'static str) {
     let status = match rejection {
         Rejection::NotBootstrapped
@@ -336,7 +338,7 @@ impl IntoResponse for HttpError {
     }
 }
 
-/// `Retry-After` has whole seconds: rounded up, so that no client comes early.
+/// Rounds up to the whole seconds that `Retry-After` requires, so that no client retries early.
 fn whole_seconds(wait: Duration) -> u64 {
     wait.as_secs() + u64::from(wait.subsec_nanos() > 0)
 }
@@ -363,7 +365,7 @@ mod tests {
             (HttpError::NoServerReachable("timeout".into()), 503, "unavailable", "no_server_reachable"),
             (HttpError::Halted, 503, "halted", "halted"),
         ] {
-            // The released CLI reads only the message.
+            // The CLI of older releases reads only the message.
             assert_eq!(ErrorReason::from_response(None, status, &error.to_string()), error.reason(), "{error}");
             let response = error.into_response();
             assert_eq!(response.status(), status, "{reason}");
@@ -381,7 +383,7 @@ mod tests {
         assert_eq!(response.headers()[ERROR_CODE], "permission_denied");
         assert_eq!(HttpError::AclNotFound.to_string(), "ACL not found");
         let bootstrapped = HttpError::from(Rejection::AclBootstrapped { reset_index: 13 });
-        // What Consul's clients look for.
+        // Consul clients match on these texts.
         let begin = "Permission denied: ACL bootstrap no longer allowed (reset index: 13)";
         assert!(bootstrapped.to_string().starts_with(begin), "{bootstrapped}");
         assert_eq!(bootstrapped.status_and_code(), (StatusCode::FORBIDDEN, "acl_bootstrapped"));

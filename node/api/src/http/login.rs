@@ -1,4 +1,5 @@
-//! Login: a workload shows what its platform has signed for it, and gets a token for what the binding rules say.
+//! Workload login. A workload presents a credential that its platform signed, and receives an ACL token with the
+//! identities, roles and policies that the binding rules grant.
 
 pub(crate) mod agent;
 pub(crate) mod auth_methods;
@@ -52,12 +53,12 @@ use super::{
     },
 };
 
-/// The longest `Meta` of a login: it is the rest of the description of its token.
+/// Maximum size of a login's serialized `Meta`, which must fit in the rest of the token's description.
 const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - DESCRIPTION.len() - 2;
-/// What an operator should know about a login that has worked.
+/// The response header with a note for the operator about a successful login.
 const NOTE: HeaderName = HeaderName::from_static("x-carrack-note");
 
-/// What a workload shows.
+/// The body of a login request.
 struct Shown {
     method: Option<String>,
     token: Option<String>,
@@ -70,7 +71,7 @@ impl Shown {
         let meta = match fields.value("Meta") {
             Value::Null => Map::new(),
             Value::Object(meta) if meta.values().all(Value::is_string) => meta,
-            _ => return Err(HttpError::BadBody("the field `Meta` of the login must map names to texts".into())),
+            _ => return Err(HttpError::BadBody("the field `Meta` of the login request must be an object of strings".into())),
         };
         for name in ["Namespace", "Partition"] {
             fields.refuse_unless_empty(name)?;
@@ -80,19 +81,20 @@ impl Shown {
 
     fn token(&self) -> Result<String, HttpError> {
         let token = self.token.as_deref().map(str::trim);
-        let token = token.ok_or_else(|| lacks("BearerToken: what the platform has signed for the workload"))?;
+        let token = token.ok_or_else(|| lacks("BearerToken (the JWT that the platform issued to the workload)"))?;
         if token.len() > TOKEN_BYTES_MAX {
             return Err(HttpError::BadRequest(format!("the BearerToken has more than {TOKEN_BYTES_MAX} bytes")));
         }
         Ok(token.to_owned())
     }
 
-    /// Consul's description. That of a service account's token says whose it is: it ends with the account.
+    /// Returns the token's description in Consul's format. For a Kubernetes login, the description also identifies the
+    /// service account, because the token must not outlive that account.
     fn description(&self, account: Option<&Account>) -> Result<String, HttpError> {
         let mut meta = self.meta.clone();
         if let Some(account) = account {
             if let Some(name) = Account::NOTED.into_iter().find(|name| meta.contains_key(*name)) {
-                let text = format!("the Meta of the login has `{name}`, which this server notes itself: leave it out");
+                let text = format!("the login request's Meta contains `{name}`, which is reserved for the server; remove it");
                 return Err(HttpError::BadRequest(text));
             }
             account.note(&mut meta);
@@ -101,24 +103,24 @@ impl Shown {
     }
 }
 
-/// The description of a login's token, with what is noted beside Consul's words.
+/// Returns the description of a login token: Consul's text, followed by `meta` as JSON.
 fn described(meta: &Map<String, Value>) -> Result<String, HttpError> {
     if meta.is_empty() {
         return Ok(DESCRIPTION.into());
     }
     let meta = Value::Object(meta.clone()).to_string();
     if meta.len() > META_BYTES_MAX {
-        return Err(HttpError::BadRequest(format!("the Meta of the login has more than {META_BYTES_MAX} bytes")));
+        return Err(HttpError::BadRequest(format!("the login request's Meta has more than {META_BYTES_MAX} bytes")));
     }
     Ok(format!("{DESCRIPTION}: {meta}"))
 }
 
 fn lacks(field: &str) -> HttpError {
-    HttpError::BadRequest(format!("the login lacks {field}"))
+    HttpError::BadRequest(format!("the login request is missing {field}"))
 }
 
 fn named_method(name: Option<&str>) -> Result<Name, HttpError> {
-    let name = name.ok_or_else(|| lacks("AuthMethod: the name of an auth method"))?;
+    let name = name.ok_or_else(|| lacks("AuthMethod (the name of an auth method)"))?;
     Name::parse("auth method", name).map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
@@ -129,7 +131,7 @@ fn method_of<'a>(state: &'a State, name: &Name) -> Result<&'a AuthMethod, HttpEr
 
 /// `POST /v1/acl/login`
 pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the login", &call.body)?;
+    let mut fields = Fields::of_body("the login request", &call.body)?;
     let shown = Shown::take(&mut fields)?;
     fields.finish()?;
     let LoggedIn { token, secret, index, note } = log_in(&call, &shown, None).await?;
@@ -140,32 +142,33 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
     Ok(response)
 }
 
-/// The token that a login has made.
+/// The token that a login created.
 struct LoggedIn {
     token: Token,
     secret: Uuid,
-    /// The index of its entry.
+    /// The Raft log index of the entry that created the token.
     index: u64,
-    /// What an operator should know about the login.
+    /// A note for the operator about the login.
     note: Option<String>,
 }
 
-/// Makes a token for what the binding rules give to whoever shows this; with a role only for what they give under its name.
+/// Verifies a login request and creates a token with the grants from the binding rules. If `role` is set, the token
+/// gets only the grants with that name.
 async fn log_in(call: &Call, shown: &Shown, role: Option<&str>) -> Result<LoggedIn, HttpError> {
     let (name, bearer) = (named_method(shown.method.as_deref())?, shown.token()?);
-    // What is too long is so before anybody is asked.
+    // Reject an oversized `Meta` before contacting the leader or the platform.
     shown.description(None)?;
     let view = call.committed_view().await?;
     let method = method_of(view.state(), &name)?;
     let proof = Platform::of(method)?.prove(call, method, &bearer).await?;
-    // Kubernetes may have taken its time: what was changed meanwhile counts.
+    // The call to Kubernetes can be slow, so read the state again to pick up changes made in the meantime.
     let view = if proof.account.is_some() { call.committed_view().await? } else { view };
     let method = method_of(view.state(), &name)?;
     let description = shown.description(proof.account.as_ref())?;
     make_token(call, &view, method, proof, description, role).await
 }
 
-/// Makes a token for what the binding rules of a method give to who has proven this.
+/// Creates a token with the grants that an auth method's binding rules give to a verified identity.
 async fn make_token(
     call: &Call,
     view: &View,
@@ -188,18 +191,16 @@ async fn make_token(
     let namespace = parse_namespace(first.namespace())?;
     if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
         return Err(HttpError::PermissionDenied(format!(
-            "the binding rules of the auth method `{name}` give {} and {}, and a token lies in one namespace: let their Selectors choose different \
-             logins, or make an auth method for each",
+            "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, but a token belongs to a single namespace; make their Selectors match different logins, or create an auth method for each namespace",
             first.text(view.state()),
             other.text(view.state())
         )));
     }
-    // `default` is the namespace of the auth method, which is what Consul's clients name here.
+    // Ignore `default`: Consul clients send the auth method's namespace here, which is always `default`.
     let requested = call.parameters.explicit_namespace.as_ref().filter(|requested| !requested.is_default());
     if let Some(requested) = requested.filter(|requested| **requested != namespace) {
         return Err(HttpError::BadRequest(format!(
-            "the request names the namespace `{requested}`, but the auth method `{name}` puts this login in `{namespace}`; leave the \
-             namespace out, or change the binding rules"
+            "the request names the namespace `{requested}`, but the auth method `{name}` puts this login in `{namespace}`; omit the namespace, or change the binding rules"
         )));
     }
     let now = call.now();
@@ -245,13 +246,13 @@ pub(crate) async fn logout(call: Call) -> Result<Response, HttpError> {
     call.yes()
 }
 
-/// Deletes the caller's token, if a login has made it.
+/// Deletes the caller's token. Fails if the token was not created by a login.
 pub(crate) async fn end_login(call: &Call) -> Result<(), HttpError> {
-    Fields::of_body("the logout", &call.body)?.finish()?;
+    Fields::of_body("the logout request", &call.body)?.finish()?;
     let view = call.committed_view().await?;
     let token = view.token()?;
     if token.auth_method.is_none() {
-        let text = "this token was not made by a login: `carrack acl token delete` deletes it";
+        let text = "cannot log out: this token was not created by a login; delete it with `carrack acl token delete`";
         return Err(HttpError::PermissionDenied(text.into()));
     }
     let accessor = token.accessor;
@@ -259,7 +260,7 @@ pub(crate) async fn end_login(call: &Call) -> Result<(), HttpError> {
     Ok(())
 }
 
-/// The text as an error repeats it.
+/// Quotes client-supplied text so that it is safe to include in an error.
 fn quoted(text: &str) -> String {
     format!("\"{}\"", Given::new(text))
 }

@@ -1,4 +1,4 @@
-//! Namespaces: made, read, changed, deleted, in the fields of Consul's Enterprise edition.
+//! Handlers that create, read, update and delete namespaces, using the JSON format of Consul Enterprise.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ use super::{
     },
 };
 
-/// A namespace as Consul's JSON has it.
+/// A namespace in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct NamespaceEntry {
@@ -46,12 +46,12 @@ struct NamespaceEntry {
     deleted_at: Option<String>,
     create_index: u64,
     modify_index: u64,
-    /// Only in the response to a creation.
+    /// Present only in the response to a create request.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
 
-/// What all tokens of a namespace have.
+/// The policies and roles that apply to every token in a namespace.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Defaults {
@@ -60,7 +60,7 @@ struct Defaults {
 }
 
 impl NamespaceEntry {
-    /// The one that is there from the start.
+    /// Returns the built-in `default` namespace.
     fn built_in() -> Self {
         Self {
             name: DEFAULT_NAMESPACE.into(),
@@ -161,7 +161,7 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     view.state().only_in_primary("a namespace")?;
     if name.is_default() {
-        let text = "Cannot change the `default` namespace: it is built in, and has neither a description nor defaults of its own";
+        let text = "Cannot change the `default` namespace: it is built in, and has no editable description or ACL defaults";
         return Err(HttpError::BadRequest(text.into()));
     }
     let former = found(view.state(), name)?.clone();
@@ -185,12 +185,12 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
         role.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
         let expected = role.modified;
         call.propose(Command::PutRole { expected, role: Box::new(role) }).await?;
-        log::warn!(namespace = %Given::new(name.as_str()), accessor = view.caller.accessor().map(log::display), "a namespace is deleted, with all that was in it");
+        log::warn!(namespace = %Given::new(name.as_str()), accessor = view.caller.accessor().map(log::display), "deleted a namespace and all its contents");
     }
     call.yes()
 }
 
-/// What is in a namespace, and what a deletion waits for.
+/// The number of objects in a namespace, and the progress of its deletion.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Content {
@@ -204,7 +204,7 @@ struct Content {
     /// The datacenters that have not confirmed the deletion.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed: Vec<String>,
-    /// When the name of a deleted namespace is free again.
+    /// When the name of a deleted namespace can be reused.
     #[serde(skip_serializing_if = "Option::is_none")]
     free_at: Option<String>,
 }
@@ -213,7 +213,7 @@ struct Content {
 pub(crate) async fn content(call: Call) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
     if name.is_default() {
-        let text = "the `default` namespace is built in: it cannot be deleted, and its content is not counted";
+        let text = "the `default` namespace is built in: it cannot be deleted, and its contents are not counted";
         return Err(HttpError::BadRequest(text.into()));
     }
     let read = |view: &View| {
@@ -245,29 +245,29 @@ fn name(text: &str) -> Result<Name, HttpError> {
 
 fn found<'a>(state: &'a State, name: &Name) -> Result<&'a Role, HttpError> {
     let role = state.namespace(name.as_str()).map(|role| &**role);
-    role.ok_or_else(|| HttpError::NotFound("Namespace not found: none has this name".into()))
+    role.ok_or_else(|| HttpError::NotFound("Namespace not found: no namespace has this name".into()))
 }
 
-/// Why a name cannot be had.
+/// Returns the error for a namespace name that is in use, or still reserved after a deletion.
 fn taken(view: &View, name: &Name) -> HttpError {
     let deletion = view.state().namespace(name.as_str()).and_then(|role| role.of_namespace.clone()?.deletion);
     let reason = match deletion {
-        None => "it exists already".into(),
+        None => "it already exists".into(),
         Some(Deletion { free_at: Some(end), .. }) => {
-            format!("it is deleted, and leaves with its name may be in use until {end}: its name is free then")
+            format!("it is deleted, but certificates with its name may be in use until {end}; the name can be reused after that")
         }
         Some(Deletion { unconfirmed, .. }) => {
             let waiting: Vec<&str> = unconfirmed.iter().map(Name::as_str).collect();
             let waiting = waiting.join(", ");
             format!(
-                "it is deleted, and these datacenters have not received that yet: {waiting}; its name is free one leaf's life after they have"
+                "it is deleted, but these datacenters have not confirmed the deletion yet: {waiting}; the name can be reused one certificate lifetime after they confirm"
             )
         }
     };
     HttpError::Rejected(Rejection::Invalid { what: format!("the namespace `{name}`"), reason })
 }
 
-/// A namespace as a client asks for it.
+/// A namespace as submitted by a client.
 struct Draft {
     name: Option<Name>,
     description: Option<String>,
@@ -294,7 +294,8 @@ impl Draft {
         Ok(Self { name: named, description, defaults: defaults.transpose()?, meta })
     }
 
-    /// The record with what is asked for. Defaults are of `default`, and only who may give them away there does so here.
+    /// Applies the draft to the namespace's stored record. Default policies and roles belong to the namespace
+    /// `default`, so changing them requires `acl:write` there.
     fn into_role(self, view: &View, former: Role) -> Result<Role, HttpError> {
         let mut role = former;
         let of_namespace = role.of_namespace.get_or_insert_default();

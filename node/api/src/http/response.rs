@@ -1,4 +1,4 @@
-//! Answers: JSON as Consul prints it, and the headers that its clients read.
+//! Builds HTTP responses with Consul's JSON formatting and the headers that Consul clients read.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use super::{error::HttpError, request::parameters::Consistency};
 
-/// The index that a blocking query names next.
+/// The header with the index that the client passes to its next blocking query.
 pub const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
@@ -22,71 +22,71 @@ const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl
 const CACHE: HeaderName = HeaderName::from_static("x-cache");
 const ROTATION: HeaderName = HeaderName::from_static("x-carrack-rotation");
 
-/// The hash that a blocking query names next, of what has no index or is asked by its content.
+/// The header with the content hash that the client passes to its next hash-based blocking query.
 pub const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
-/// How many hexadecimal digits a content's hash has: as Consul's.
+/// Number of hexadecimal digits in a content hash, the same as in Consul.
 const HASH_DIGITS: usize = 16;
 
-/// JSON that clients print for people has this indent in Consul.
+/// The indentation that Consul uses for pretty-printed JSON.
 const INDENT: &[u8] = b"    ";
 
-/// An answer that is still being put together.
+/// A builder for an HTTP response.
 #[derive(Debug)]
 pub struct Answer(Response);
 
-/// What Consul says about how fresh an answer is.
+/// The staleness information that Consul reports in response headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
-    /// How fresh it had to be.
+    /// The consistency mode that the read used.
     pub consistency: Consistency,
     /// Whether a leader is known.
     pub is_leader_known: bool,
-    /// How long ago this server heard from it.
+    /// Time since this server's last contact with the leader.
     pub last_contact: Duration,
 }
 
 impl Freshness {
-    /// For how long something may have changed unheard: not at all while a leader is heard.
+    /// Returns how long this server may have been missing updates. This is zero while it is in contact with a leader.
     pub fn staleness(&self) -> Duration {
         if self.is_leader_known { Duration::ZERO } else { self.last_contact }
     }
 }
 
 impl Answer {
-    /// A value as JSON.
+    /// Creates a JSON response.
     pub fn json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Self, HttpError> {
         Ok(Self::of("application/json", to_json(value, is_pretty)?))
     }
 
-    /// Text of a media type.
+    /// Creates a response with the given media type and body.
     pub fn of(media_type: &'static str, body: impl Into<Body>) -> Self {
         let mut response = Response::new(body.into());
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
         Self(response)
     }
 
-    /// Nothing but success.
+    /// Creates a 200 response with an empty body.
     pub fn empty() -> Self {
         Self(Response::new(Body::empty()))
     }
 
-    /// Another status than 200.
+    /// Sets the status code, which defaults to 200.
     pub fn with_status(mut self, status: StatusCode) -> Self {
         *self.0.status_mut() = status;
         self
     }
 
-    /// The index of what was read. It is never zero: a client would not block on it.
+    /// Sets the `X-Consul-Index` header. The value is at least 1, because a client does not block on index zero.
     pub fn with_index(self, index: u64) -> Self {
         self.with(INDEX, HeaderValue::from(index.max(1)))
     }
 
-    /// The hash of its content.
+    /// Sets the `X-Consul-ContentHash` header.
     pub fn with_hash(self, hash: &str) -> Self {
-        self.with(CONTENT_HASH, HeaderValue::from_str(hash).expect("hexadecimal digits are a header's value"))
+        self.with(CONTENT_HASH, HeaderValue::from_str(hash).expect("hexadecimal digits are a valid header value"))
     }
 
-    /// How fresh it is.
+    /// Sets the headers that report the consistency mode and the contact with the leader.
     pub fn with_freshness(self, freshness: Freshness) -> Self {
         let last_contact = u64::try_from(freshness.last_contact.as_millis()).unwrap_or(u64::MAX);
         self.with(KNOWN_LEADER, truth(freshness.is_leader_known))
@@ -94,17 +94,17 @@ impl Answer {
             .with(EFFECTIVE_CONSISTENCY, HeaderValue::from_static(freshness.consistency.effective()))
     }
 
-    /// Whether rows were left out because the token may not see them.
+    /// Sets the header that reports whether ACLs filtered rows out of the result.
     pub fn with_filtered(self, is_filtered: bool) -> Self {
         self.with(FILTERED, truth(is_filtered))
     }
 
-    /// The rotation that a change of the CA configuration has begun.
+    /// Sets the header with the ID of the rotation that a CA configuration change started.
     pub fn with_rotation(self, id: u64) -> Self {
         self.with(ROTATION, HeaderValue::from(id))
     }
 
-    /// Whether it came from this agent's cache, and for how long it was there.
+    /// Sets the `X-Cache` and `Age` headers. `age` is `None` for a cache miss.
     pub fn with_cache(self, age: Option<Duration>) -> Self {
         match age {
             Some(age) => {
@@ -114,12 +114,11 @@ impl Answer {
         }
     }
 
-    /// Not for caches between here and the client: it holds a secret.
+    /// Sets `Cache-Control: no-store`, for a response that contains a secret.
     pub fn with_secret(self) -> Self {
         self.with(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))
     }
 
-    /// The answer, put together.
     pub fn into_response(self) -> Response {
         self.0
     }
@@ -130,14 +129,14 @@ impl Answer {
     }
 }
 
-/// The hash of a content.
+/// Computes the content hash for hash-based blocking queries.
 pub fn content_hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let digest = parts.into_iter().fold(Sha256::new(), |digest, part| digest.chain_update(part)).finalize();
     let digits: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     digits[..HASH_DIGITS].to_owned()
 }
 
-/// What every answer says: nothing is allowed by default.
+/// Adds the header that reports the default ACL policy, which is always `deny`.
 pub fn add_default_policy(response: &mut Response) {
     response.headers_mut().insert(DEFAULT_POLICY, HeaderValue::from_static("deny"));
 }
@@ -146,7 +145,7 @@ fn truth(is_true: bool) -> HeaderValue {
     HeaderValue::from_static(if is_true { "true" } else { "false" })
 }
 
-/// A value as Consul prints it.
+/// Serializes a value to JSON with Consul's formatting.
 pub(crate) fn to_json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Vec<u8>, HttpError> {
     let failed = |error: serde_json::Error| HttpError::Internal(error.to_string());
     if !is_pretty {

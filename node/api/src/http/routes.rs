@@ -1,5 +1,5 @@
-//! The table of all routes, each with the right that it needs. No handler is reachable without a row here, and a test checks every row's
-//! right.
+//! The HTTP route table, including the permission that each route requires. A handler is reachable only through this
+//! table, and a test checks the permission of every route.
 
 use axum::http::Method;
 use carrack_authority::federation::Table;
@@ -31,14 +31,14 @@ use super::{
     vault,
 };
 
-/// Creates the first management token; only on the machine of a server.
+/// The route that creates the first management token. It must be called on a server's own machine.
 pub const BOOTSTRAP: &str = "/v1/acl/bootstrap";
 
 const fn route(method: Method, path: &'static str, right: Right, handler: Handler) -> Route {
     let namespace_use = match right {
         ServiceWrite | IntentionRead | IntentionWrite | AclReadWithin | AclWriteWithin => NamespaceUse::Scoped,
         NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
-        // Such a route accepts a namespace only if its row declares that.
+        // Routes with these permissions accept a namespace only if their table entry opts in.
         Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead => NamespaceUse::Refused,
     };
     Route {
@@ -79,31 +79,31 @@ const fn put_policy(path: &'static str, handler: Handler) -> Route {
 }
 
 impl Route {
-    /// Only the server that receives the request can answer: it is about that machine.
+    /// Marks the route as node-local. It reports on the node that receives the request, so it is never forwarded.
     const fn here(mut self) -> Self {
         self.is_forwardable = false;
         self
     }
 
-    /// The handler checks these rights on the resources that the request names.
+    /// Declares the permissions that the handler checks on the resources named in the request.
     const fn needs(mut self, named: &'static [&'static str]) -> Self {
         self.named = named;
         self
     }
 
-    /// Parts of a body stay in this datacenter.
+    /// Sets a filter that removes the parts of the body that must not be forwarded to another datacenter.
     const fn passes_on(mut self, passed_on: PassedOn) -> Self {
         self.passed_on = Some(passed_on);
         self
     }
 
-    /// It may write a table of the primary.
+    /// Marks the route as one that may write to `table`, which the primary datacenter owns.
     const fn writes(mut self, table: Table) -> Self {
         self.table = Some(table);
         self.in_primary()
     }
 
-    /// A secondary forwards the request when only the primary can handle it.
+    /// Makes a secondary forward the request to the primary when only the primary can handle it.
     const fn in_primary(mut self) -> Self {
         self.falls_back_to_primary = true;
         self
@@ -121,19 +121,19 @@ impl Route {
         self
     }
 
-    /// It answers a list, whose rows have these fields.
+    /// Marks the route as returning a list whose rows can be filtered on these fields.
     const fn lists(mut self, rows: &'static [&'static str]) -> Self {
         self.rows = rows;
         self
     }
 
-    /// Vault's clients ask for it.
+    /// Marks the route as part of the Vault-compatible API.
     const fn of_vault(mut self) -> Self {
         self.is_vaults = true;
         self
     }
 
-    /// It takes bodies of up to this many bytes.
+    /// Sets the size limit for the request body, in bytes.
     const fn takes(mut self, body_bytes_max: usize) -> Self {
         self.body_bytes_max = body_bytes_max;
         self
@@ -151,17 +151,17 @@ impl Route {
     }
 }
 
-/// Whether an agent forwards this path to its server.
+/// Returns whether an agent forwards this path to its server.
 pub fn is_answered_by_servers(path: &str) -> bool {
     ROUTES.iter().any(|route| route.is_forwardable && route.path != BOOTSTRAP && route.is_at(path))
 }
 
-/// Whether Vault's clients ask for this path.
+/// Returns whether this path belongs to the Vault-compatible API.
 pub(crate) fn is_vaults(path: &str) -> bool {
     ROUTES.iter().any(|route| route.is_vaults && route.is_at(path))
 }
 
-/// The table of the primary that a request may write.
+/// Returns the replicated table, owned by the primary datacenter, that a request may write.
 pub(crate) fn written_table(method: &Method, path: &str) -> Option<Table> {
     let mut found = ROUTES.iter().filter(|route| route.method == *method && route.is_at(path));
     found.find_map(|route| route.table)
@@ -233,9 +233,9 @@ const INTENTIONS: &[&str] = &[
 ];
 const AUTHORIZE: &[&str] = &["service:write", "intention:read"];
 
-/// The table.
+/// All HTTP routes.
 pub static ROUTES: &[Route] = &[
-    // Consul's: the CA.
+    // Consul API: the CA.
     get("/v1/connect/ca/roots", Public, |call| Box::pin(roots::read(call))).any_namespace(),
     get("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::read(call))).any_namespace(),
     put("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::write(call)))
@@ -247,14 +247,14 @@ pub static ROUTES: &[Route] = &[
         .scoped()
         .here()
         .needs(AUTHORIZE),
-    // py-consul's method for it.
+    // py-consul calls this route with PUT.
     put("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::answer(call)))
         .scoped()
         .here()
         .needs(AUTHORIZE),
     get("/v1/agent/self", AnyToken, |call| Box::pin(embedded_agent::about(call))).any_namespace().here(),
     get("/v1/agent/metrics", AgentRead, |call| Box::pin(health::agent_metrics(call))).any_namespace().here(),
-    // Consul's: tokens and policies.
+    // Consul API: tokens and policies.
     put(BOOTSTRAP, Public, |call| Box::pin(bootstrap::bootstrap(call))).writes(Table::Tokens),
     get("/v1/acl/tokens", AclReadWithin, |call| Box::pin(tokens::list(call))).lists(TOKENS),
     put("/v1/acl/token", AclWriteWithin, |call| Box::pin(tokens::create(call))).writes(Table::Tokens),
@@ -285,7 +285,7 @@ pub static ROUTES: &[Route] = &[
         Box::pin(templated_policies::preview(call))
     }),
     get("/v1/acl/replication", Public, |call| Box::pin(replication::read(call))).any_namespace(),
-    // Consul's: namespaces. Which, the request says: the handlers look at the right to that.
+    // Consul API: namespaces. The request names the namespace, and the handler checks the permission on it.
     get("/v1/namespaces", AnyToken, |call| Box::pin(namespaces::list(call))).any_namespace(),
     put("/v1/namespace", AnyToken, |call| Box::pin(namespaces::create(call)))
         .any_namespace()
@@ -295,7 +295,7 @@ pub static ROUTES: &[Route] = &[
     put("/v1/namespace/{name}", NamespaceWrite, |call| Box::pin(namespaces::update(call))).writes(Table::Policies),
     delete("/v1/namespace/{name}", NamespaceWrite, |call| Box::pin(namespaces::delete(call))).writes(Table::Policies),
     get("/v1/carrack/namespace/{name}", NamespaceWrite, |call| Box::pin(namespaces::content(call))),
-    // Consul's: who gets a token for what his platform says of him.
+    // Consul API: login, which exchanges a platform credential for a token.
     post("/v1/acl/login", Public, |call| Box::pin(login::login(call))).scoped(),
     post("/v1/acl/logout", AnyToken, |call| Box::pin(login::logout(call))).any_namespace(),
     get("/v1/acl/auth-methods", AclRead, |call| Box::pin(auth_methods::list(call))).lists(METHODS),
@@ -310,7 +310,7 @@ pub static ROUTES: &[Route] = &[
     put("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(binding_rules::update(call))),
     delete("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(binding_rules::delete(call))),
     post("/v1/carrack/acl/binding-test", AclRead, |call| Box::pin(dry_run::test(call))),
-    // Consul's: intentions. Whose, the request says: the handlers look at the right to that.
+    // Consul API: intentions. The request names the services, and the handler checks the permission on them.
     get("/v1/connect/intentions", AnyToken, |call| Box::pin(reads::list(call))).scoped().lists(INTENTIONS),
     post("/v1/connect/intentions", AnyToken, |call| Box::pin(writes::create(call)))
         .scoped()
@@ -356,14 +356,14 @@ pub static ROUTES: &[Route] = &[
     get("/v1/config/service-intentions/{name}", IntentionRead, |call| Box::pin(config_entries::read(call))),
     delete("/v1/config/service-intentions/{name}", IntentionWrite, |call| Box::pin(config_entries::delete(call)))
         .writes(Table::Intentions),
-    // Consul's: the servers.
+    // Consul API: cluster status and membership.
     get("/v1/status/leader", Public, |call| Box::pin(raft::leader(call))).any_namespace(),
     get("/v1/status/peers", Public, |call| Box::pin(raft::peers(call))).any_namespace(),
     get("/v1/catalog/datacenters", Public, |call| Box::pin(raft::datacenters(call))).any_namespace(),
     get("/v1/agent/members", AnyToken, |call| Box::pin(raft::gossip_members(call))).any_namespace(),
     get("/v1/operator/raft/configuration", OperatorRead, |call| Box::pin(raft::raft_configuration(call)))
         .any_namespace(),
-    // carrack's own.
+    // carrack-specific API.
     get("/v1/carrack/status", OperatorRead, |call| Box::pin(status::read(call))).any_namespace(),
     get("/v1/carrack/upgrade", OperatorRead, |call| Box::pin(upgrade::read(call))).any_namespace(),
     put("/v1/carrack/upgrade/finish", OperatorWrite, |call| Box::pin(upgrade::finish(call))),
@@ -434,7 +434,7 @@ pub static ROUTES: &[Route] = &[
         .writes(Table::Policies),
     get("/v1/carrack/edges", OperatorRead, |call| Box::pin(traffic::list(call))).scoped().lists(traffic::ROWS),
     get("/v1/carrack/issuance", OperatorRead, |call| Box::pin(issuance_log::read(call))),
-    // Vault's, as cert-manager's issuer and Vault's command line ask for them.
+    // Vault API: the routes that cert-manager's Vault issuer and the Vault CLI use.
     get("/v1/sys/health", Public, |call| Box::pin(vault::health::read(call))).any_namespace().here().of_vault(),
     post("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call))).scoped().of_vault(),
     put("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call))).scoped().of_vault(),
@@ -447,10 +447,10 @@ pub static ROUTES: &[Route] = &[
     put("/v1/auth/token/revoke-self", AnyToken, |call| Box::pin(vault::token::revoke(call))).any_namespace().of_vault(),
     post("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).of_vault(),
     put("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).of_vault(),
-    // OpenID's, whose clients verify JWT-SVIDs.
+    // OpenID Connect discovery, for clients that verify JWT-SVIDs.
     get(jwt_svids::CONFIGURATION, Public, |call| Box::pin(jwt_svids::configuration(call))).any_namespace(),
     get(jwt_svids::KEYS, Public, |call| Box::pin(jwt_svids::keys(call))).any_namespace(),
-    // For monitoring: without token and without quorum.
+    // Monitoring. These routes need neither a token nor a quorum.
     get("/metrics", Public, |call| Box::pin(health::metrics(call))).any_namespace().here(),
     get("/livez", Public, |call| Box::pin(health::live(call))).any_namespace().here(),
     get("/readyz", Public, |call| Box::pin(health::ready(call))).any_namespace().here(),

@@ -1,5 +1,5 @@
-//! Connections: HTTP/1.1 or HTTP/2 over any accepted stream, within limits that hold before a request is understood.
-//! How many connections there may be is the acceptor's to bound.
+//! Serves HTTP/1.1 and HTTP/2 on accepted connections, and enforces the limits that apply before a request is parsed.
+//! The acceptor limits the number of connections.
 
 mod activity;
 
@@ -35,35 +35,35 @@ use tower::Service;
 use self::activity::{Activity, Watched};
 use super::operator::health;
 
-/// How long the head of a request may take from its first byte.
+/// Timeout for receiving a request's headers, measured from their first byte.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
-/// How long a connection may be open without a request: Consul's.
+/// Idle timeout of a connection, the same as in Consul.
 pub const IDLE_MAX: Duration = Duration::from_secs(60);
-/// How long requests in flight may take after the server was told to stop: a write's usual time, and less than a server
-/// waits for its tasks. Blocking queries are answered at once.
+/// How long in-flight requests may continue after shutdown starts. This is enough for a typical write, and shorter than
+/// the time that the server waits for its tasks. Blocking queries are ended immediately.
 pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
-/// How long a stopping server waits for the first request of a connection: hyper ends one of which it has read nothing, although
-/// a request may be on its way.
+/// How long a server that is shutting down waits for a connection's first request. hyper would otherwise close a
+/// connection from which it has read nothing, even though a request may be in transit.
 const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(1);
-/// The most headers of a request: the longest known one has a dozen.
+/// Maximum number of request headers. The largest known legitimate request has about a dozen.
 pub const HEADERS_MAX: usize = 64;
-/// The most bytes of a request's head: the longest query has 8 KiB.
+/// Maximum size of the request line and headers. The query string alone can be 8 KiB.
 pub const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// The most streams of one HTTP/2 connection: each may be a blocking query.
+/// Maximum number of concurrent streams per HTTP/2 connection. Each stream can be a blocking query.
 pub const STREAMS_MAX: u32 = 100;
-/// The most streams that a client may have reset before they were taken up (CVE-2023-44487).
+/// Maximum number of streams that a client may reset before the server accepts them (HTTP/2 Rapid Reset,
+/// CVE-2023-44487).
 const RESETS_MAX: usize = 20;
-/// The most bytes of answers that wait for a client that does not read.
+/// Maximum number of response bytes that are buffered for a client that is not reading.
 const SEND_BUFFER_BYTES_MAX: usize = 256 * 1024;
 
-/// What a request is answered on a port that has no more places.
-const FULL: &str = "this port has as many connections as it takes: ask again when some have ended. The log of this carrack says how many, and \
-                    what sets the limit";
-/// What a blocking query is answered when nothing waits any more.
-const STOPPING: &str = "this carrack stops: ask again, here when it is back, or at another one";
+/// The response body when the listener has reached its connection limit.
+const FULL: &str = "this port has reached its connection limit; retry after some connections have closed. This node's log shows the limit and what determines it";
+/// The response body for a blocking query that is interrupted by shutdown.
+const STOPPING: &str = "this carrack node is shutting down; retry on another node, or here after it restarts";
 
-/// Serves every accepted connection until `stopped` turns true; answers when the last one has ended. The port closes before: nobody is to wait
-/// for an answer that does not come.
+/// Serves accepted connections until `stopped` becomes true, and returns when the last connection has closed. The
+/// listener closes first, so new clients do not wait for a response that will never come.
 pub async fn serve<S>(
     router: Router,
     accepted: impl Stream<Item = io::Result<Connection<S>>>,
@@ -86,8 +86,8 @@ pub async fn serve<S>(
                         let router = if connection.is_spare() { router.layer(from_fn(monitoring)) } else { router };
                         connections.spawn(serve_connection(connection, peer, router, stop));
                     }
-                    // The acceptor keeps failed handshakes to itself.
-                    Some(Err(error)) => log::debug!("no connection was accepted: {error}"),
+                    // The acceptor handles failed handshakes itself, so they do not appear here.
+                    Some(Err(error)) => log::debug!("cannot accept a connection: {error}"),
                     None => break,
                 }
             }
@@ -96,7 +96,8 @@ pub async fn serve<S>(
     while connections.join_next().await.is_some() {}
 }
 
-/// On a port that has no more places, monitoring is answered, and the place is free again.
+/// Middleware for connections beyond the connection limit. It serves only the monitoring routes, and closes the
+/// connection after one response to free its slot.
 async fn monitoring(request: Request<Body>, next: Next) -> Response {
     let mut answered = match health::PATHS.contains(&request.uri().path()) {
         true => next.run(request).await,
@@ -107,11 +108,11 @@ async fn monitoring(request: Request<Body>, next: Next) -> Response {
 }
 
 async fn ended(mut stopped: watch::Receiver<bool>) {
-    // An error means that the server itself is gone: that is an end too.
+    // An error means that the server dropped the sender, which also counts as shutdown.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
-/// Serves one connection until the peer ends it, it is idle for too long, or `stop` is ready and its requests are done.
+/// Serves one connection until the peer closes it, it times out, or `stop` completes and the in-flight requests finish.
 pub async fn serve_connection<S>(
     stream: S,
     peer: PeerIdentity,
@@ -159,11 +160,11 @@ pub async fn serve_connection<S>(
         }
     };
     if let Some(Err(error)) = ended {
-        log::debug!(peer = %address, "a connection broke: {error}");
+        log::debug!(peer = %address, "a connection failed: {error}");
     }
 }
 
-/// Whether a request is a blocking query, which may be open for minutes.
+/// Returns whether a request is a blocking query, which can stay open for minutes.
 fn waits_for_a_change<B>(request: &Request<B>) -> bool {
     let parameters = request.uri().query().into_iter().flat_map(|query| query.split('&'));
     let mut values = parameters.filter_map(|parameter| parameter.split_once('='));
@@ -175,7 +176,8 @@ fn limits() -> Builder<TokioExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        // The time before a request's first byte counts too here, so this is the longer bound; see `activity` for the other.
+        // hyper's timeout includes the idle time before a request's first byte, so use the idle timeout here. The
+        // `activity` module enforces the shorter header timeout.
         .header_read_timeout(IDLE_MAX)
         .max_headers(HEADERS_MAX)
         .max_buf_size(HEAD_BYTES_MAX);
@@ -183,7 +185,7 @@ fn limits() -> Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).expect("16 KiB fit"))
+        .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).expect("16 KiB fits in a u32"))
         .max_pending_accept_reset_streams(RESETS_MAX)
         .max_local_error_reset_streams(RESETS_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES_MAX)

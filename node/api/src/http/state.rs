@@ -1,4 +1,4 @@
-//! What the HTTP listeners of one server share.
+//! State that a server's HTTP listeners share.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,34 +16,35 @@ use tokio::{
 
 use super::{acl::token_list_cache::SharedLists, forwarding::permits::Forwarding, request::authorization::Moment};
 
-/// The most requests without a token that wait for a change at once: anybody can send them.
+/// Maximum number of concurrent blocking queries without a token. Anyone can send these.
 const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;
-/// The most of them that ask the leader at once.
+/// Maximum number of concurrent linearizable reads for requests without a token.
 const ANONYMOUS_READS_MAX: usize = 1024;
-/// The most tokens at a time that are looked for at the leader: strangers with random UUIDs cost a round trip each.
+/// Maximum number of concurrent lookups of unknown tokens at the leader. Each random UUID that an unauthenticated
+/// client presents costs a round trip.
 const LOOK_UPS_MAX: usize = 64;
 
-/// Where clients come from.
+/// The listener that a request arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listener {
-    /// The one without TLS: loopback alone.
+    /// The plaintext HTTP listener, which accepts only loopback clients.
     LoopbackHttp,
-    /// The one with TLS.
+    /// The HTTPS listener.
     Https,
-    /// The one for monitoring: three routes, nothing else.
+    /// The monitoring listener, which serves only `/metrics`, `/livez` and `/readyz`.
     Monitoring,
-    /// The one for other trust domains: the bundle and the keys of JWT-SVIDs, nothing else.
+    /// The listener for other trust domains, which serves only the trust bundle and the JWT-SVID verification keys.
     Bundle,
-    /// Servers of other datacenters pass on what their clients ask of this one.
+    /// Client requests that servers in other datacenters forward to this one.
     Wan,
-    /// Agents pass on what clients of their hosts ask, and they do not know.
+    /// Client requests that agents forward because they cannot serve them locally.
     Agents,
 }
 
-/// How long it is waited for a change of the bundle at once.
+/// Maximum duration of one wait for a change to the trust bundle.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// What the HTTP listeners of one server share.
+/// State that a server's HTTP listeners share.
 pub struct Edge {
     pub(crate) context: Arc<Context>,
     pub(crate) leaves: LeafCache,
@@ -57,7 +58,6 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// The edge of one server.
     pub fn new(context: Arc<Context>) -> Arc<Self> {
         let leaves = LeafCache::new(Arc::new(DeskSource::new(context.clone())), context.metrics.clone());
         let look_ups = Semaphore::new(LOOK_UPS_MAX);
@@ -74,7 +74,7 @@ impl Edge {
         })
     }
 
-    /// Here and now, as rights are looked at.
+    /// Returns the node name, cluster time and token staleness limit for a permission check.
     pub(crate) fn moment(&self) -> Moment<'_> {
         Moment {
             node: &self.context.identity.name,
@@ -83,12 +83,13 @@ impl Edge {
         }
     }
 
-    /// Renews the leaves that are kept for local clients, until the future is dropped.
+    /// Renews the certificates that are cached for local clients. Runs until the future is dropped.
     pub async fn keep_leaves_fresh(&self) {
         tokio::join!(self.leaves.keep_fresh(), self.look_again_with_the_bundle());
     }
 
-    /// Leaves that are revoked, or whose root or issuer is to be left, are renewed at once.
+    /// Rechecks the cached certificates whenever the roots or revocations change. A certificate is renewed immediately
+    /// if it is revoked, or if its root or issuer must no longer be used.
     async fn look_again_with_the_bundle(&self) {
         let replica = &self.context.replica;
         loop {
@@ -101,7 +102,7 @@ impl Edge {
                 changed = wait(WatchKey::Revocations) => changed,
             };
             if changed.is_err() {
-                // Too many wait already: it is looked again in time.
+                // The watcher limit is reached, so fall back to polling.
                 sleep_until(deadline).await;
             }
             self.leaves.look_again();

@@ -1,14 +1,14 @@
-//! What Consul or Vault has and carrack does not offer: a sentence instead of a bare 404.
+//! Returns an explanatory error, instead of a bare 404, for Consul and Vault routes that carrack does not offer.
 
 use super::error::HttpError;
 
-/// The beginnings of their paths, what they are, and what to use instead. The first that fits is told.
+/// Unsupported path prefixes, each with a description of the feature and any alternative. The first match is reported.
 pub const NOT_HERE: &[(&str, &str)] = &[
     ("/v1/agent/service", "the service catalog"),
     ("/v1/agent/check", "health checks"),
     ("/v1/agent/health", "health checks"),
     ("/v1/agent/join", "gossip membership; servers join with `carrack server --join`"),
-    ("/v1/agent", "this part of Consul's agent"),
+    ("/v1/agent", "this part of Consul's agent API"),
     ("/v1/catalog", "the service catalog"),
     ("/v1/health", "health checks"),
     ("/v1/kv", "the key/value store"),
@@ -21,24 +21,24 @@ pub const NOT_HERE: &[(&str, &str)] = &[
     ("/v1/exported-services", "exported services"),
     ("/v1/imported-services", "imported services"),
     ("/v1/peering", "cluster peering"),
-    ("/v1/config/", "config entries of other kinds than service-intentions"),
+    ("/v1/config/", "config entries of kinds other than service-intentions"),
     ("/v1/snapshot", "snapshots over HTTP"),
     ("/v1/operator/autopilot", "autopilot; servers are listed at /v1/carrack/members"),
     ("/v1/operator/keyring", "the gossip keyring"),
-    ("/v1/operator/raft", "this operation on Raft; servers are removed at /v1/carrack/members"),
+    ("/v1/operator/raft", "this Raft operation; to remove a server, use /v1/carrack/members"),
     ("/v1/operator", "this operator route"),
-    ("/v1/acl/oidc", "login by a browser"),
+    ("/v1/acl/oidc", "browser-based (OIDC) login"),
     ("/v1/acl/templated-polic", "templated policies"),
-    ("/v1/acl", "this part of Consul's ACLs"),
+    ("/v1/acl", "this part of Consul's ACL API"),
     ("/v1/internal", "Consul's internal routes"),
     ("/ui", "a web interface"),
-    // Vault's, of which cert-manager's are here.
-    ("/v1/sys/", "this part of Vault; its health is at /v1/sys/health"),
-    ("/v1/auth/", "this part of Vault's logins; the login is at /v1/auth/<auth method>/login"),
-    ("/v1/pki", "this part of Vault's PKI; leaves are signed at /v1/pki/sign/<service>"),
+    // Vault routes. carrack implements only those that cert-manager needs.
+    ("/v1/sys/", "this part of Vault's API; the health check is at /v1/sys/health"),
+    ("/v1/auth/", "this part of Vault's auth API; log in at /v1/auth/<auth method>/login"),
+    ("/v1/pki", "this part of Vault's PKI API; certificates are signed at /v1/pki/sign/<service>"),
 ];
 
-/// Why a path is not answered. The path is repeated only in its known part.
+/// Returns the error for a path that has no route. The error echoes only the known prefix of the path.
 pub(crate) fn explain(path: &str) -> HttpError {
     let found = NOT_HERE.iter().find(|(beginning, _)| path.starts_with(beginning));
     match found {

@@ -1,5 +1,6 @@
-//! What Vault's clients find here, so that cert-manager's Vault issuer needs nothing else: login, signing, health, and what Vault's
-//! command line asks of a token. The login itself is `login`'s, the signing the desk's; here are Vault's forms alone.
+//! A Vault-compatible API, sufficient for cert-manager's Vault issuer: login, signing, health, and the token operations
+//! of the Vault CLI. This module only translates Vault's formats. The `login` module performs logins, and the issuance
+//! service signs certificates.
 
 mod advice;
 mod chain;
@@ -21,14 +22,14 @@ use super::{
     response::Answer,
 };
 
-/// The header with the token.
+/// The header in which Vault clients send their token.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
-/// The header that chooses a tenant of Vault Enterprise.
+/// The header that selects a Vault Enterprise namespace.
 const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
-/// What Vault calls the tenant of whoever names none.
+/// The name of Vault's default namespace.
 const ROOT_NAMESPACE: &str = "root";
 
-/// Vault's answer to everything but a question about its health.
+/// The envelope of Vault's successful responses, except for the health check.
 #[derive(Serialize)]
 struct Envelope<Data, Auth> {
     request_id: String,
@@ -41,12 +42,12 @@ struct Envelope<Data, Auth> {
     auth: Option<Auth>,
 }
 
-/// What a client has asked for.
+/// Builds a Vault response whose payload is in `data`.
 pub(crate) fn data<Data: Serialize>(call: &Call, data: Data, warnings: Vec<String>) -> Result<Response, HttpError> {
     answer::<_, ()>(call, Some(data), None, warnings)
 }
 
-/// The token that a login has made.
+/// Builds a Vault login response, whose new token is in `auth`.
 pub(crate) fn auth<Auth: Serialize>(call: &Call, auth: Auth, warnings: Vec<String>) -> Result<Response, HttpError> {
     answer::<(), _>(call, None, Some(auth), warnings)
 }
@@ -70,12 +71,12 @@ fn answer<Data: Serialize, Auth: Serialize>(
     Ok(Answer::json(&envelope, call.parameters.is_pretty)?.with_secret().into_response())
 }
 
-/// An error as Vault's clients read it.
+/// Converts an error to a response in Vault's format.
 pub(crate) fn refusal(error: HttpError) -> Response {
     let body = json!({ "errors": [sentence(&error)] }).to_string();
     let mut response = error.into_response();
     *response.status_mut() = match response.status() {
-        // Vault says by 501 that it has not begun, and has no word for a conflict.
+        // In Vault, 501 means "not initialized", and there is no status code for a conflict.
         StatusCode::NOT_IMPLEMENTED | StatusCode::CONFLICT | StatusCode::REQUEST_TIMEOUT => StatusCode::BAD_REQUEST,
         status => status,
     };
@@ -92,12 +93,12 @@ fn sentence(error: &HttpError) -> String {
     }
 }
 
-/// Whether a header is one of those that mean something here.
+/// Returns whether `name` is one of the Vault headers that carrack interprets.
 pub(crate) fn is_own(name: &HeaderName) -> bool {
     *name == TOKEN || *name == NAMESPACE
 }
 
-/// Takes the token that Vault's clients show.
+/// Reads the token from the `X-Vault-Token` header.
 pub(crate) fn read_token(parameters: &mut Parameters, headers: &HeaderMap) -> Result<(), HttpError> {
     if headers.keys().any(is_own) {
         refuse_namespace(headers)?;
@@ -106,15 +107,15 @@ pub(crate) fn read_token(parameters: &mut Parameters, headers: &HeaderMap) -> Re
     Ok(())
 }
 
-/// Refuses a request for another tenant: its sender would take what he gets for that tenant's.
+/// Rejects a request that names a Vault namespace. Ignoring the header would let the client assume that the response
+/// came from that namespace.
 pub(crate) fn refuse_namespace(headers: &HeaderMap) -> Result<(), HttpError> {
     let asked = headers.get(NAMESPACE).map(|value| value.as_bytes().trim_ascii());
     let is_named = |name: &[u8]| !name.iter().all(|byte| *byte == b'/') && name != ROOT_NAMESPACE.as_bytes();
     if asked.is_none_or(|name| !is_named(name)) {
         return Ok(());
     }
-    let text = "X-Vault-Namespace names a namespace, and here that of the token counts: leave `namespace` out of the Issuer, or \
-                VAULT_NAMESPACE out of the environment";
+    let text = "X-Vault-Namespace is not supported, because carrack uses the token's namespace; leave `namespace` out of the Issuer, or unset VAULT_NAMESPACE";
     Err(HttpError::BadRequest(text.into()))
 }
 

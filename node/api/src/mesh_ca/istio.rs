@@ -1,4 +1,5 @@
-//! The CA of Istio (`istio.v1.auth.IstioCertificateService`), for proxies whose `caAddress` leads here.
+//! Implements Istio's CA service (`istio.v1.auth.IstioCertificateService`) for proxies whose `caAddress` points to
+//! carrack.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,15 +20,15 @@ use tonic::{Request, Response, Status};
 use super::{Refusal, Reviewer};
 use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
-/// The audience of the tokens that Istio's injector has Kubernetes make.
+/// The audience of the service account tokens that Istio's injector mounts into pods.
 const AUDIENCE: &str = "istio-ca";
-/// How the metadata of a request begins to show a token.
+/// The prefix of the token in the request's `authorization` metadata.
 const BEARER: &str = "Bearer ";
 
-/// Certifies proxies.
+/// The gRPC service that issues certificates to Istio proxies.
 pub struct Proxies(Reviewer);
 
-/// The service of the listener.
+/// Builds the gRPC service for the Istio listener.
 pub fn service(context: Arc<Context>, mesh: Arc<Mesh>) -> IstioCertificateServiceServer<Proxies> {
     let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
     IstioCertificateServiceServer::new(Proxies(reviewer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -47,7 +48,7 @@ impl Proxies {
     ) -> Result<Response<IstioCertificateResponse>, Status> {
         let shown = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
         let token = shown.and_then(|value| value.strip_prefix(BEARER)).map(|token| token.trim().to_owned());
-        let token = token.ok_or_else(|| refused("the metadata has no `authorization: Bearer` with a token"))?;
+        let token = token.ok_or_else(|| refused("the request metadata has no `authorization: Bearer` token"))?;
         let IstioCertificateRequest { csr, validity_duration } = request.into_inner();
         let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_BYTES_MAX * 3 / 2);
         let csr = csr.map_err(|error| Status::invalid_argument(format!("CSR signing error ({error})")))?;
@@ -56,7 +57,7 @@ impl Proxies {
             Refusal::Unavailable(why) => Status::unavailable(why),
         })?;
         let identity = self.identity(&reviewed.account)?;
-        // Without a wish, and with one that makes no sense, the CA's own life counts.
+        // If the requested validity is missing or not positive, the CA's configured TTL applies.
         let life = u64::try_from(validity_duration).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
         let issued = self.0.issue(&reviewed, identity, csr.as_bytes().to_vec(), life).await;
         let issued = issued.map_err(|error| of_issue(&error))?;
@@ -76,14 +77,15 @@ impl Proxies {
     }
 }
 
-/// The roots to trust, the active one first: proxies take the last text of the chain for all of them, and some of them read one root alone.
+/// Returns all trusted roots as one PEM string, with the active root first. Proxies treat the last element of the chain
+/// as the root bundle, and some read only its first root.
 fn roots(state: &State) -> String {
     let mut roots = state.roots(Ca::Mesh).bundle();
     roots.sort_by_key(|root| root.phase != RootPhase::Active);
     pem::encode_certificates(roots.iter().map(|root| &root.made.certificate))
 }
 
-/// Istio's code and words for who is not known.
+/// Returns Istio's status code and message for an authentication failure.
 fn refused(why: &str) -> Status {
     Status::unauthenticated(format!("request authenticate failure: {why}"))
 }

@@ -1,4 +1,4 @@
-//! The identity service of Linkerd (`io.linkerd.proxy.identity.Identity`), with its codes.
+//! Implements Linkerd's identity service (`io.linkerd.proxy.identity.Identity`), using Linkerd's status codes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,18 +17,18 @@ use tonic::{Request, Response, Status};
 use super::{Refusal, Reviewer};
 use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
-/// The audience of the tokens that Linkerd's injector has Kubernetes make.
+/// The audience of the service account tokens that Linkerd's injector mounts into pods.
 const AUDIENCE: &str = "identity.l5d.io";
-/// How long a proxy's certificate lives at most: as Linkerd's own.
+/// Maximum TTL of a proxy's certificate, the same as with Linkerd's own identity service.
 const LIFE: Duration = Duration::from_secs(86_400);
 
-/// Certifies proxies.
+/// The gRPC service that issues certificates to Linkerd proxies.
 pub struct Proxies {
     reviewer: Reviewer,
     linkerd: Arc<Linkerd>,
 }
 
-/// The service of the listener.
+/// Builds the gRPC service for the Linkerd listener.
 pub fn service(context: Arc<Context>, linkerd: Arc<Linkerd>, mesh: Arc<Mesh>) -> IdentityServer<Proxies> {
     let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
     IdentityServer::new(Proxies { reviewer, linkerd }).max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -52,7 +52,7 @@ impl Proxies {
         if let Some((_, what)) = lacks.into_iter().find(|(is_missing, _)| *is_missing) {
             return Err(Status::invalid_argument(what));
         }
-        let token = std::str::from_utf8(&token).map_err(|_| Status::invalid_argument("the token is no text"))?;
+        let token = std::str::from_utf8(&token).map_err(|_| Status::invalid_argument("the token is not valid UTF-8"))?;
         let reviewed = self.reviewer.review(token.trim()).await.map_err(|refusal| match refusal {
             Refusal::Token(why) => {
                 Status::failed_precondition(format!("authentication token could not be authenticated: {why}"))
@@ -81,7 +81,8 @@ impl Proxies {
     fn name(&self, account: &Account) -> Result<DnsName, Status> {
         let trust_domain = self.reviewer.context.identity.trust_domain.as_str();
         let name = self.linkerd.name(&account.name, &account.namespace, trust_domain);
-        // With a dot in it, the account's name would read as another account of another namespace.
+        // Reject a dot in the account name, because the resulting DNS name could be read as another account in another
+        // namespace.
         let name = name.ok().filter(|_| !account.name.contains('.'));
         name.ok_or_else(|| Status::invalid_argument(format!("Not a label: {}", account.name)))
     }

@@ -1,14 +1,15 @@
-//! The authority of gRPC's C library, which Python and C++ use: on a unix socket it is the path by which the program names the socket, with each
-//! `/` as `%2F`. The HTTP/2 library here takes no `%` there, and would end every request. So it reads `-` in its place.
+//! Works around the `:authority` header of gRPC's C library, which the Python and C++ clients use. On a Unix socket,
+//! that library sends the socket path as the authority, with each `/` encoded as `%2F`. Our HTTP/2 library rejects `%`
+//! in an authority and would fail every request, so this module replaces each `%` with `-` in the received bytes.
 
 mod fields;
 
 use self::fields::Fields;
 
-/// What a client sends before the first frame (RFC 9113 section 3.4).
+/// Length of the connection preface that a client sends before its first frame (RFC 9113 section 3.4).
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
-/// The types of frames with headers in them, and what the flags of the first say (RFC 9113 sections 6.2 and 6.10).
+/// The frame types that carry header blocks, and the flags of a HEADERS frame (RFC 9113 sections 6.2 and 6.10).
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x08;
@@ -19,16 +20,16 @@ const PRIORITY_BYTES: usize = 5;
 pub struct Authority {
     preface: usize,
     header: Vec<u8>,
-    /// What is left of the present frame.
+    /// Number of payload bytes that remain in the current frame.
     left: usize,
-    /// What it has, if that is headers.
+    /// Set if the current frame carries a header block fragment.
     block: Option<Block>,
     fields: Fields,
 }
 
-/// What stands around the headers of one frame.
+/// The padding and priority fields that surround the header block fragment in one frame.
 struct Block {
-    /// Whether its first byte is still to come, which says how much padding ends it.
+    /// Whether the Pad Length byte, which starts the payload, has yet to be read.
     is_padded: bool,
     priority: usize,
     padding: usize,
@@ -76,7 +77,7 @@ impl Authority {
     }
 
     fn begin(&mut self, kind: u8, flags: u8) {
-        // A continuation goes on where the frame before has ended, in the midst of a field too.
+        // A CONTINUATION frame resumes where the previous frame ended, even in the middle of a header field.
         let flags = if kind == HEADERS { flags } else { 0 };
         if kind == HEADERS {
             self.fields = Fields::default();
@@ -90,7 +91,7 @@ impl Authority {
 }
 
 impl Block {
-    /// Takes the next byte of the frame, of which so many are left with it.
+    /// Processes the next payload byte. `left` is the number of remaining payload bytes, including this one.
     fn read(&mut self, left: usize, byte: &mut u8, fields: &mut Fields) {
         if std::mem::take(&mut self.is_padded) {
             self.padding = usize::from(*byte);
@@ -111,7 +112,7 @@ mod tests {
         [&[0, 0, length, kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// The frames as they are read, however the bytes come.
+    /// Asserts that the `sent` frames are rewritten to `expected`, regardless of how the bytes are split into reads.
     #[track_caller]
     fn expect(sent: &[Vec<u8>], expected: &[Vec<u8>]) {
         let whole = |frames: &[Vec<u8>]| [&[b'P'; PREFACE_BYTES], &*frames.concat()].concat();
@@ -127,7 +128,7 @@ mod tests {
     fn only_the_authority_is_mended_by_whatever_path_the_program_names_the_socket() {
         for path in ["run%2Fcarrack%2Fagent.sock", "try%2Fdc1%2Fagent.sock", "%2Flink%2Fto%2Fagent.sock"] {
             let length = u8::try_from(path.len()).unwrap();
-            // As gRPC's C library writes them: with the names.
+            // gRPC's C library sends literal header names instead of table indexes.
             let headers = |path: &str| {
                 let before = b"\x40\x05:path\x04/%2F\x40\x0a:authority".as_slice();
                 [before, &[length], path.as_bytes(), b"\x83\x40\x0a:authoritz\x03a%b\x40\x03a%b\x03c%d"].concat()

@@ -1,5 +1,6 @@
-//! The programs that ask at the agent's socket: who they are by the kernel's word, and the token that each gets for it. What the token may do
-//! is followed like that of any other, so what a deleted one was for ends at once.
+//! Logs in the programs that connect to the agent's socket, and caches a token for each. A program is identified by its
+//! Unix peer credentials or by the pod's platform token. The agent watches each token's permissions as it does for any
+//! other token, so deleting the token revokes the program's access immediately.
 
 use std::{
     collections::BTreeMap,
@@ -34,38 +35,38 @@ use uuid::Uuid;
 
 use crate::http::{agent_api::forwarded_request::call, request::parameters::parse_uuid};
 
-/// The most programs whose tokens are kept: a host runs fewer.
+/// Maximum number of programs whose tokens are cached. A host normally runs fewer.
 const CALLERS_MAX: usize = 1024;
-/// How long the servers may take to say what a token may do.
+/// How long to wait for the servers to send a token's permissions.
 const RIGHTS_WITHIN: Duration = Duration::from_secs(5);
-/// How long a login may take.
+/// Timeout for a login.
 const LOGGED_IN_WITHIN: Duration = Duration::from_secs(10);
-/// How long a program that is nobody stays nobody: one that asks again and again does not ask the servers.
+/// How long a denied login is cached, so that a program that keeps retrying does not send every attempt to the servers.
 const NOBODY_FOR: Duration = Duration::from_secs(2);
 
-/// What shows who a caller is.
+/// The method for authenticating callers on the socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallerProof {
-    /// The kernel, to an auth method of the type `unix`.
+    /// Unix peer credentials from the kernel, used with an auth method of type `unix`.
     Kernel {
-        /// Its name.
+        /// The name of the auth method.
         method: String,
     },
-    /// What the platform has signed for the pod: whoever reaches the socket is the pod's.
+    /// A token that the platform issued to the pod. Any caller that can reach the socket is treated as part of the pod.
     Platform {
-        /// The auth method that takes it.
+        /// The auth method that verifies the token.
         method: String,
-        /// The file with it.
+        /// The file that contains the token.
         token_file: PathBuf,
     },
 }
 
-/// Why a program has no identity.
+/// The reason why a program has no identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NoIdentity {
-    /// It is nobody.
+    /// The program is not entitled to an identity.
     Denied(String),
-    /// It is not known now.
+    /// The identity cannot be determined now. A retry may succeed.
     Unavailable(String),
 }
 
@@ -75,12 +76,13 @@ impl From<UnknownError> for NoIdentity {
     }
 }
 
-/// The login of one program.
+/// The login state of one program.
 #[derive(Default)]
 struct Login {
-    /// Its token. Proxies ask thousands of times a second: whoever has one waits for nobody.
+    /// The program's token. It has its own lock because proxies make thousands of requests per second, which must not
+    /// wait for a login in progress.
     secret: Mutex<Option<Uuid>>,
-    /// Since when it is nobody, and why. Held while it logs in.
+    /// The time and reason of the last denial. This lock is held during a login.
     refused: tokio::sync::Mutex<Option<(Instant, String)>>,
 }
 
@@ -90,12 +92,13 @@ impl Login {
     }
 }
 
-/// Whether the log has to say why a program is nobody. It asks again and again and is told each time, and the log has that once.
+/// Returns whether a denial should be logged. A program that keeps retrying gets the reason every time, but the same
+/// reason is logged only once.
 fn is_news(former: Option<&(Instant, String)>, why: &str) -> bool {
     former.is_none_or(|(_, former)| former != why)
 }
 
-/// The logins of this host's programs.
+/// The cached logins of this host's programs.
 pub(super) struct Callers {
     proof: CallerProof,
     link: Arc<Link>,
@@ -108,41 +111,42 @@ impl Callers {
         Self { proof, link, followed, logins: Mutex::default() }
     }
 
-    /// The token of a program, and what it may do. It logs in when it has none, or its former one has ended.
+    /// Returns a program's token and its permissions. Logs the program in first if it has no token, or if its token has
+    /// expired or was deleted.
     pub(super) async fn rights(&self, caller: &Caller) -> Result<(Uuid, Arc<RightsTold>), NoIdentity> {
         let login = self.login(caller);
         if let Some(known) = self.known(&login).await {
             return known;
         }
-        // Others that ask for the same program wait for its login.
+        // Concurrent requests from the same program wait for a single login.
         let mut refused = login.refused.lock().await;
         if let Some(known) = self.known(&login).await {
             return known;
         }
         if let Some((since, why)) = refused.as_ref().filter(|(since, _)| since.elapsed() < NOBODY_FOR) {
-            log::debug!(%caller, ago = %carrack_authority::time::readable(since.elapsed()), "a program that is nobody asks again");
+            log::debug!(%caller, ago = %carrack_authority::time::readable(since.elapsed()), "returning a cached login denial to a program that retried");
             return Err(NoIdentity::Denied(why.clone()));
         }
         let secret = self.log_in(caller).await.inspect_err(|none| {
             if let NoIdentity::Denied(why) = none {
                 if is_news(refused.as_ref(), why) {
-                    log::info!(%caller, why, "a program at the agent's socket has no identity");
+                    log::info!(%caller, why, "denied an identity to a program on the agent's socket");
                 }
                 *refused = Some((Instant::now(), why.clone()));
             }
         })?;
         (*login.secret(), *refused) = (Some(secret), None);
         let rights = self.followed.rights(secret, Instant::now() + RIGHTS_WITHIN).await?;
-        log::info!(%caller, token = %rights.accessor, "a program at the agent's socket has logged in");
+        log::info!(%caller, token = %rights.accessor, "a program on the agent's socket logged in");
         Ok((secret, rights))
     }
 
-    /// What the token of a program may do; `None`: it has none, or none any more.
+    /// Returns the program's cached token and its permissions, or `None` if the program has no valid token.
     async fn known(&self, login: &Login) -> Option<Result<(Uuid, Arc<RightsTold>), NoIdentity>> {
         let secret = (*login.secret())?;
         match self.followed.rights(secret, Instant::now() + RIGHTS_WITHIN).await {
             Err(UnknownError::Nobody) => {
-                // Another one may have come meanwhile.
+                // Clear the token only if a concurrent login has not replaced it.
                 login.secret().take_if(|known| *known == secret);
                 None
             }
@@ -151,14 +155,14 @@ impl Callers {
     }
 
     fn login(&self, caller: &Caller) -> Arc<Login> {
-        // With a pod's own proof there is one login for all.
+        // With a platform token, all callers share one login.
         let caller = match self.proof {
             CallerProof::Kernel { .. } => caller.clone(),
             _ => Caller { uid: 0, gid: 0, path: String::new() },
         };
         let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
         if logins.len() >= CALLERS_MAX && !logins.contains_key(&caller) {
-            // Those that nobody asks for at the moment log in again when they come back.
+            // Evict the logins that are not in use. Those programs log in again on their next request.
             logins.retain(|_, login| Arc::strong_count(login) > 1);
         }
         logins.entry(caller).or_default().clone()
@@ -171,7 +175,7 @@ impl Callers {
                 // Read for each login, because the platform rotates the token.
                 let token = read_text_blocking(token_file, TOKEN_BYTES_MAX).map_err(|error| {
                     let file = token_file.display();
-                    NoIdentity::Unavailable(format!("cannot read what the platform has signed in {file}: {error}"))
+                    NoIdentity::Unavailable(format!("cannot read the platform token from {file}: {error}"))
                 })?;
                 self.log_in_by_platform(method, token.trim()).await
             }
@@ -180,8 +184,8 @@ impl Callers {
 
     async fn log_in_by_kernel(&self, method: &str, caller: &Caller) -> Result<Uuid, NoIdentity> {
         let channel = self.link.channel(RIGHTS_WITHIN).await.ok_or_else(|| {
-            let trouble = self.followed.heard().trouble.unwrap_or_else(|| "none has been asked yet".into());
-            NoIdentity::Unavailable(format!("a server has to say who this program is, and none is reached: {trouble}"))
+            let trouble = self.followed.heard().trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
+            NoIdentity::Unavailable(format!("cannot log this program in because no server is reachable: {trouble}"))
         })?;
         let question = agent::Caller {
             auth_method: method.into(),
@@ -194,7 +198,7 @@ impl Callers {
         let mut client = AgentsClient::new(channel);
         let answered = within(LOGGED_IN_WITHIN, question, |request| client.log_in(request)).await.map_err(refused)?;
         Uuid::from_slice(&answered.secret)
-            .map_err(|_| NoIdentity::Unavailable("a server's answer to a login cannot be read".into()))
+            .map_err(|_| NoIdentity::Unavailable("the server's login response cannot be read".into()))
     }
 
     async fn log_in_by_platform(&self, method: &str, shown: &str) -> Result<Uuid, NoIdentity> {
@@ -212,7 +216,7 @@ impl Callers {
             StatusCode::OK => {
                 let answer = serde_json::from_str::<Value>(&text);
                 let secret = answer.ok().and_then(|answer| parse_uuid(answer["SecretID"].as_str()?));
-                secret.ok_or_else(|| unavailable("a server's answer to a login cannot be read".into()))
+                secret.ok_or_else(|| unavailable("the server's login response cannot be read".into()))
             }
             status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
                 Err(NoIdentity::Denied(text.into_owned()))
@@ -226,10 +230,10 @@ fn refused(status: Status) -> NoIdentity {
     match status.code() {
         Code::PermissionDenied | Code::InvalidArgument => NoIdentity::Denied(status.message().into()),
         Code::Unimplemented => NoIdentity::Unavailable(
-            "the server of this agent is of an older release, which knows no programs by their kernel: upgrade it"
+            "this agent's server runs an older release that does not support login with Unix peer credentials; upgrade the server"
                 .into(),
         ),
-        _ => NoIdentity::Unavailable(format!("a server has not said who this program is: {}", reason(&status))),
+        _ => NoIdentity::Unavailable(format!("the server failed to log this program in: {}", reason(&status))),
     }
 }
 

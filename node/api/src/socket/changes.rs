@@ -1,4 +1,5 @@
-//! The streams of `carrack proxy`: when to authorize open connections again, and the bundles and revocations for verifying peers.
+//! The streams that `carrack proxy` subscribes to. One signals when to reauthorize open connections. The other delivers
+//! the trust bundles and revocations for verifying peers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,9 +13,9 @@ use tonic::{Request, Response, Status};
 use super::{caller_of, identities::Identities};
 use crate::rpcs::{Answers, rpcs};
 
-/// How long a server may take to send the revoked leaves.
+/// How long to wait for a server to send the list of revoked certificates.
 const REVOCATIONS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before an open stream tries again to read the agent's state.
+/// The delay before an open stream retries reading the agent's state.
 const RETRY: Duration = Duration::from_millis(500);
 
 pub(super) struct Connections(Arc<Identities>);
@@ -43,21 +44,21 @@ impl Connections {
         let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (secret, rights) = self.0.rights(&caller).await?;
         if !rights.authorizer.service_write(&service) {
-            return Err(Status::permission_denied(format!("this program ({caller}) is not the service {service}")));
+            return Err(Status::permission_denied(format!("this program ({caller}) is not authorized to act as the service {service}")));
         }
         let mut changes = self.0.edge.followed.decision_changes(&service, secret);
         Ok(Response::new(Box::pin(try_stream! {
             loop {
                 yield Change {};
                 if !changes.next().await {
-                    Err(Status::unavailable("this agent follows the service no longer: ask again"))?;
+                    Err(Status::unavailable("this agent stopped watching the service; open the stream again"))?;
                 }
             }
         })))
     }
 
-    /// The caller's identity is checked only at the start: a proxy whose token is deleted still holds a certificate, and must keep
-    /// receiving revocations.
+    /// Streams the trust bundles and revocations. The caller's identity is checked only at the start, because a proxy
+    /// whose token is deleted still holds a certificate and must keep receiving revocations.
     async fn watch_trust(&self, request: Request<WatchTrustRequest>) -> Result<Response<Answers<Trust>>, Status> {
         let identities = self.0.clone();
         identities.rights(&caller_of(&request)?).await?;
@@ -67,7 +68,8 @@ impl Connections {
                 let change = identities.edge.followed.next_trust_change();
                 let trust = current_trust(&identities).await;
                 if trust.is_err() && sent.is_some() {
-                    // The agent was suspended or has lost its servers, and reports that itself. The proxy keeps the last message.
+                    // The agent was suspended or has lost contact with its servers, and it reports that itself. The
+                    // proxy keeps using the last message.
                     sleep(RETRY).await;
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! The connections of the socket: how many there may be, and who is at their other end.
+//! Accepts connections on the agent's socket, enforces the connection limits, and records each peer's credentials.
 
 use std::{
     collections::BTreeMap,
@@ -28,13 +28,13 @@ use tonic::transport::server::Connected;
 
 use super::authority_header::Authority;
 
-/// The most connections of one user: what one has too many of takes nothing from the others.
+/// Maximum number of connections per Unix user, so that one user cannot starve the others.
 const CONNECTIONS_OF_USER_MAX: usize = 1024;
-/// The most in all.
+/// Maximum total number of connections.
 const CONNECTIONS_MAX: usize = 8192;
-/// How long to wait after the system refused to accept, mostly for want of file descriptors.
+/// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The open socket.
+/// The listening socket.
 pub(super) struct Listener {
     listener: Box<dyn ListenLocally>,
     open: Arc<Open>,
@@ -53,7 +53,7 @@ impl Listener {
     }
 }
 
-/// How many connections each user has.
+/// The number of open connections of each Unix user.
 struct Open {
     by_user: Mutex<BTreeMap<u32, usize>>,
     share: Share,
@@ -64,7 +64,7 @@ impl Open {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for one more connection of this user, if there is one.
+    /// Acquires a permit for one more connection of this user. Returns `None` if a limit is reached.
     fn enter(self: &Arc<Self>, user: u32) -> Option<Place> {
         let mut by_user = self.lock();
         let all: usize = by_user.values().sum();
@@ -96,7 +96,7 @@ impl Drop for Place {
     }
 }
 
-/// A connection with who has made it.
+/// An accepted connection, with its peer credentials.
 pub(super) struct Called {
     stream: BoxedStream,
     caller: Caller,
@@ -139,7 +139,7 @@ impl AsyncWrite for Called {
     }
 }
 
-/// Each connection that has a place, for as long as it is asked for them.
+/// Returns a stream of accepted connections. Connections that exceed a limit are closed.
 pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<Called>> {
     let log_limiter = LogLimiter::default();
     stream! {
@@ -148,7 +148,7 @@ pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<Ca
                 Ok(accepted) => accepted,
                 Err(error) => {
                     if let Some(suppressed) = log_limiter.admit("accept") {
-                        log::warn!(%error, suppressed, "a connection to the agent's socket could not be accepted");
+                        log::warn!(%error, suppressed, "cannot accept a connection on the agent's socket");
                     }
                     sleep(ACCEPT_PAUSE).await;
                     continue;

@@ -1,5 +1,5 @@
-//! Envoy's external authorisation: whether a connection, or a request, may reach the service whose proxy asks. Intentions decide, L7 ones too,
-//! by what the agent knows.
+//! Envoy's external authorization service (ext_authz). It decides whether a connection or HTTP request may reach the
+//! service behind the calling proxy. The decision uses the agent's cached intentions, including L7 intentions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,15 +20,15 @@ use tonic::{Code, Request, Response, Status};
 use super::{caller_of, identities::Identities};
 use crate::{http::intention::authorize::Question, rpcs::rpcs};
 
-/// Where Envoy's filter for JWTs leaves what it has verified, by provider.
+/// The metadata namespace in which Envoy's JWT filter stores the verified claims, keyed by provider.
 const VERIFIED_JWTS: &str = "envoy.filters.http.jwt_authn";
-/// Where Envoy passes on the chain that the client has shown.
+/// The header in which Envoy forwards the client's certificate chain.
 const CLIENT_CERTIFICATE: &str = "x-forwarded-client-cert";
-/// Envoy's number for a header that takes the place of another.
+/// Envoy's `HeaderAppendAction` value that overwrites an existing header.
 const IN_PLACE: i32 = 2;
-/// What a client that is denied reads: no names.
-const DENIED: &str = "access denied: no intention allows it\n";
-/// The response if the client's certificate was refused before any intention was considered.
+/// The response body for a denied client. It deliberately names no services or intentions.
+const DENIED: &str = "access denied: no intention allows this request\n";
+/// The response body if the client's certificate was rejected before any intention was evaluated.
 const UNTRUSTED: &str = "access denied: the client certificate is not trusted\n";
 
 pub(super) struct Authorization(Arc<Identities>);
@@ -39,24 +39,24 @@ impl Authorization {
     }
 }
 
-/// The service that is reached: the one that the filter's configuration names, else that of Envoy's own certificate, else the only one that the
-/// proxy may be.
+/// Determines the target service. In order of preference, it is the service named in the filter's configuration, the
+/// service in Envoy's own certificate, or the only service that the proxy is authorized for.
 fn target(attributes: &AttributeContext, own: &[Name], ours: &TrustDomain) -> Result<Name, Status> {
     let named = attributes.context_extensions.get(SERVICE).map(|text| Name::parse_service("service", text));
     if let Some(named) = named {
-        return named.map_err(|error| Status::invalid_argument(format!("{SERVICE} of the filter: {error}")));
+        return named.map_err(|error| Status::invalid_argument(format!("invalid {SERVICE} in the filter's context_extensions: {error}")));
     }
     let certificate = attributes.destination.as_ref().and_then(|peer| ClientId::parse(&peer.principal, ours).ok());
     match (certificate.as_ref().and_then(ClientId::service), own) {
         (Some(service), _) => Ok(service.clone()),
         (_, [only]) => Ok(only.clone()),
         _ => Err(Status::invalid_argument(format!(
-            "which service is reached is not known: name it as `{SERVICE}` in the context_extensions of the filter"
+            "cannot determine the target service; set `{SERVICE}` in the context_extensions of the ext_authz filter"
         ))),
     }
 }
 
-/// Text in URL encoding; `None`: it is none.
+/// Percent-decodes text. Returns `None` if the encoding is invalid.
 fn decoded(text: &str) -> Option<String> {
     let mut bytes = text.bytes();
     let mut found = Vec::with_capacity(text.len());
@@ -72,8 +72,10 @@ fn decoded(text: &str) -> Option<String> {
     String::from_utf8(found).ok()
 }
 
-/// The chain that the client has shown: its certificate as Envoy passes it on, and what is above it where a header says that. A client can
-/// write that header too, so it counts only if it begins with the certificate. Also returns whether the header supplied the whole chain.
+/// Returns the client's certificate chain, and whether it is complete.
+///
+/// Envoy passes the leaf certificate directly, and the full chain in the `x-forwarded-client-cert` header. A client can
+/// forge that header, so it is used only if its chain starts with the leaf.
 fn shown_chain(certificate: &str, headers: &[(String, String)]) -> Option<(String, bool)> {
     let leaf = decoded(certificate).filter(|leaf| !leaf.is_empty())?;
     let noted = headers.iter().rev().find(|(name, _)| name == CLIENT_CERTIFICATE);
@@ -81,13 +83,13 @@ fn shown_chain(certificate: &str, headers: &[(String, String)]) -> Option<(Strin
     Some(chain.filter(|chain| chain.starts_with(leaf.trim_end())).map_or((leaf, false), |chain| (chain, true)))
 }
 
-/// The request's headers, including `:authority`, under which Envoy sends `Host`.
+/// Returns the request's headers, including `:authority`, which is how Envoy sends `Host`.
 fn headers(http: &HttpRequest) -> Vec<(String, String)> {
     let raw = http.header_map.iter().flat_map(|map| &map.headers).map(|header| {
         let value = if header.raw_value.is_empty() {
             header.value.clone()
         } else {
-            // What is no text has a character that no permission fits.
+            // Invalid UTF-8 becomes a replacement character, which matches no intention permission.
             String::from_utf8_lossy(&header.raw_value).into_owned()
         };
         (header.key.clone(), value)
@@ -110,12 +112,13 @@ fn claims(members: &Struct) -> BTreeMap<String, Claim> {
     members.fields.iter().map(|(name, value)| (name.clone(), claim(value))).collect()
 }
 
-/// What Envoy has verified of the request's JWTs.
+/// Returns the JWT claims that Envoy has verified for the request.
 fn verified(metadata: Option<&Metadata>) -> VerifiedClaims {
     metadata.and_then(|metadata| metadata.filter_metadata.get(VERIFIED_JWTS)).map(claims).unwrap_or_default()
 }
 
-/// The program behind the proxy reads who its client is, without the chain that the agent has needed.
+/// Builds a response that replaces `x-forwarded-client-cert` with only the client's SPIFFE ID. The upstream application
+/// needs the identity, but only the agent needs the chain.
 fn without_chain(client: &ClientId) -> OkHttpResponse {
     let header =
         HeaderValue { key: CLIENT_CERTIFICATE.into(), value: format!("URI={client}"), ..HeaderValue::default() };
@@ -158,13 +161,13 @@ impl Authorization {
         let ours = &edge.identity.trust_domain;
         let target = target(&asked, rights.authorizer.services(), ours)?;
         if !rights.authorizer.service_write(&target) {
-            return Err(Status::permission_denied(format!("this program ({caller}) is not the service {target}")));
+            return Err(Status::permission_denied(format!("this program ({caller}) is not authorized to act as the service {target}")));
         }
         let peer = asked.source.unwrap_or_default();
         let client = match ClientId::parse(&peer.principal, ours) {
             Ok(client) => client,
             Err(error) => {
-                let message = format!("the client's certificate names no identity of a mesh: {error}");
+                let message = format!("the client's certificate contains no valid mesh identity: {error}");
                 let denied = DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), body: DENIED.into() };
                 let status = Some(Verdict { code: Code::PermissionDenied.into(), message });
                 let denied = CheckResponse { status, denied_response: Some(denied), ..CheckResponse::default() };
@@ -184,9 +187,9 @@ impl Authorization {
         });
         let told = edge.told_of(&question, Some(secret)).await;
         let told = told.map_err(|error| Status::unavailable(error.to_string()))?;
-        // What was waited for took its time: a token that has ended meanwhile asks nothing.
+        // The wait above can be slow, so check that the token has not expired or been deleted in the meantime.
         if edge.followed.of_accessor(rights.accessor).is_none() {
-            return Err(Status::unavailable("the token of this program has just ended: ask again"));
+            return Err(Status::unavailable("this program's token has just expired or been deleted; retry the request"));
         }
         let answered = edge.decide(&question, &told, look.as_ref());
         let answered = answered.ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;

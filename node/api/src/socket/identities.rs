@@ -1,4 +1,5 @@
-//! What a program of this host is at the moment: its leaves with their keys, and the roots. Whoever streams it waits here for the next change.
+//! Resolves a local program's current identity: its certificates, their private keys, and the trust bundle. Streaming
+//! RPCs wait here for the next change.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,67 +24,66 @@ use uuid::Uuid;
 use super::callers::{Callers, NoIdentity};
 use crate::http::agent_api::HostEdge;
 
-/// The most services that one program may be: each has a leaf of its own in every answer.
+/// Maximum number of services per program. Every response carries a separate certificate for each service.
 const SERVICES_MAX: usize = 16;
-/// How long the servers may take to send the roots after a start.
+/// How long to wait for the servers to send the trust bundle after the agent starts.
 const TOLD_WITHIN: Duration = Duration::from_secs(10);
-/// The longest pause between two looks. Each says that the leaves and the token are still in use.
+/// Maximum interval between refreshes of an identity. Each refresh marks its certificates and token as still in use.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
 
-/// The roots, and the receiver that says when there are others.
+/// The current trust bundle, and a receiver that signals when it changes.
 pub(super) struct Roots {
     held: Arc<HeldBundle>,
     next: watch::Receiver<Option<Arc<HeldBundle>>>,
 }
 
 impl Roots {
-    /// The name of the trust domain.
+    /// Returns the name of the local trust domain.
     pub(super) fn trust_domain(&self) -> String {
         self.held.told.trust_domain.to_string()
     }
 
-    /// Their certificates.
+    /// Returns the root certificates of the local trust domain.
     pub(super) fn anchors(&self) -> Vec<&Der> {
         self.held.anchors()
     }
 
-    /// The keys by which JWT-SVIDs of its trust domain are signed.
+    /// Returns the public keys that verify the local trust domain's JWT-SVIDs.
     pub(super) fn jwt_keys(&self) -> &[PublicKey] {
         &self.held.told.jwt_keys
     }
 
-    /// The bundles of other trust domains, in SPIFFE's form.
+    /// Returns the bundles of federated trust domains, in the SPIFFE bundle format.
     pub(super) fn federated(&self) -> impl Iterator<Item = (&TrustDomain, &str)> {
         self.held.told.federated_bundles.iter().map(|(trust_domain, document)| (trust_domain, document.as_str()))
     }
 
-    /// The roots of other trust domains.
+    /// Returns the root certificates of each federated trust domain that has any.
     pub(super) fn federated_anchors(&self) -> impl Iterator<Item = (&TrustDomain, Vec<Der>)> {
         let roots = self.federated().map(|(name, document)| (name, document::read(document).unwrap_or_default().roots));
         roots.filter(|(_, roots)| !roots.is_empty())
     }
 
-    /// Waits for others.
+    /// Waits until the trust bundle changes or the refresh interval elapses.
     pub(super) async fn change(&mut self) {
-        // Whether they came, or the time is over: it is looked again.
+        // The caller reads the bundle again after both a change and a timeout.
         drop(timeout(LOOK_AGAIN, self.next.changed()).await);
     }
 }
 
-/// What a program is.
+/// A program's current identity.
 pub(super) struct Identity {
     secret: Uuid,
     accessor: AccessorId,
-    /// One for each service that it may be, by name; at least one.
+    /// One certificate for each of the program's services, sorted by service name. Never empty.
     pub(super) leaves: Vec<Arc<KeptLeaf>>,
-    /// The roots.
     pub(super) roots: Roots,
-    /// Whether something of it has changed, and it is not known what.
+    /// Whether a change was signaled, but this identity has not been reloaded yet.
     is_old: bool,
 }
 
 impl Identity {
-    /// Whether a program that holds the other one needs no news.
+    /// Returns whether both identities have the same certificates and roots, so that the program needs no update.
     pub(super) fn is_as(&self, other: &Self) -> bool {
         let serials = |identity: &Self| identity.leaves.iter().map(|leaf| leaf.serial).collect::<Vec<_>>();
         let are_roots =
@@ -92,7 +92,7 @@ impl Identity {
     }
 }
 
-/// The services that a program may be, by name.
+/// Returns the services that a token may act as, sorted by name.
 pub(super) fn services_of(rights: &RightsTold) -> Vec<Name> {
     let services = rights.authorizer.services().iter().filter(|service| rights.authorizer.service_write(service));
     let mut services: Vec<Name> = services.cloned().collect();
@@ -101,7 +101,7 @@ pub(super) fn services_of(rights: &RightsTold) -> Vec<Name> {
     services
 }
 
-/// Who is who on this host.
+/// Resolves the identities of the programs on this host.
 pub(super) struct Identities {
     pub(super) edge: Arc<HostEdge>,
     callers: Callers,
@@ -112,7 +112,7 @@ impl Identities {
         Self { edge, callers }
     }
 
-    /// The roots, once a server has sent them since this agent started.
+    /// Returns the trust bundle, waiting until a server has sent it since this agent started.
     pub(super) async fn roots(&self) -> Result<Roots, NoIdentity> {
         let followed = &self.edge.followed;
         let (mut next, deadline) = (followed.bundles(), Instant::now() + TOLD_WITHIN);
@@ -129,7 +129,7 @@ impl Identities {
         Ok(Roots { held, next })
     }
 
-    /// What a program is now.
+    /// Returns a program's current identity.
     pub(super) async fn of(&self, caller: &Caller) -> Result<Identity, NoIdentity> {
         let roots = self.roots().await?;
         let (secret, rights) = self.callers.rights(caller).await?;
@@ -143,13 +143,13 @@ impl Identities {
         }
         if leaves.is_empty() {
             return Err(NoIdentity::Denied(format!(
-                "the binding rules make no service of this program ({caller}): one with `--bind-type service` does"
+                "no binding rule grants a service identity to this program ({caller}); create one with `--bind-type service`"
             )));
         }
         Ok(Identity { secret, accessor: rights.accessor, leaves, roots, is_old: false })
     }
 
-    /// Waits until a program is something else than `identity` says, and makes it say so. Nothing is lost when this is given up in between.
+    /// Waits until the program's identity differs from `identity`, and updates `identity`. This method is cancel safe.
     pub(super) async fn renew(&self, caller: &Caller, identity: &mut Identity) -> Result<(), NoIdentity> {
         loop {
             if !identity.is_old {
@@ -163,7 +163,7 @@ impl Identities {
         }
     }
 
-    /// Waits until the program may be something else.
+    /// Waits until the program's identity may have changed.
     async fn change(&self, identity: &mut Identity) {
         let (accessor, deadline) = (identity.accessor, Instant::now() + LOOK_AGAIN);
         let renewed = identity.leaves.iter().filter_map(|leaf| {
@@ -177,7 +177,7 @@ impl Identities {
         }
     }
 
-    /// What the token of a program may do.
+    /// Returns a program's token and its permissions.
     pub(super) async fn rights(&self, caller: &Caller) -> Result<(Uuid, Arc<RightsTold>), NoIdentity> {
         self.callers.rights(caller).await
     }

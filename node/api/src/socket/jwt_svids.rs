@@ -1,4 +1,5 @@
-//! JWT-SVIDs for the programs of this host: a server signs them, and the agent verifies those of others.
+//! JWT-SVIDs for the programs on this host. A server signs them, and the agent validates the JWT-SVIDs that programs
+//! receive from others.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,12 +22,14 @@ use tonic::Status;
 use super::identities::{Identities, Roots, services_of};
 use crate::http::agent_api::forwarded_request::call;
 
-/// How long a server may take to sign: its first key waits until every datacenter publishes it.
+/// Timeout for a signing request. A server cannot use its first signing key until every datacenter has published that
+/// key.
 const SIGNED_WITHIN: Duration = Duration::from_secs(15);
-/// How long it is waited for the key of a token that was signed just now: servers tell agents of new keys within moments.
+/// How long to wait for an unknown signing key. A newly signed token can arrive shortly before the servers have sent
+/// its key to this agent.
 const KEY_WITHIN: Duration = Duration::from_secs(2);
 
-/// The keys of each trust domain.
+/// Returns the JWT verification keys of each trust domain.
 pub(super) fn bundles(roots: &Roots) -> JwtBundlesResponse {
     let set = |keys: Vec<Value>| Bytes::from(json!({ "keys": keys }).to_string());
     let own = (format!("spiffe://{}", roots.trust_domain()), set(own_keys(roots)));
@@ -42,10 +45,10 @@ fn own_keys(roots: &Roots) -> Vec<Value> {
 }
 
 impl Identities {
-    /// Has a server sign one for each service that a program is, or for the one that it names.
+    /// Requests a JWT-SVID from a server for each of the program's services, or only for the SPIFFE ID in the request.
     pub(super) async fn sign_svids(&self, caller: &Caller, asked: JwtsvidRequest) -> Result<Vec<Jwtsvid>, Status> {
         if asked.audience.is_empty() {
-            return Err(Status::invalid_argument("the request names no audience"));
+            return Err(Status::invalid_argument("the request must specify an audience"));
         }
         let (secret, rights) = self.rights(caller).await?;
         let own = &self.edge.identity;
@@ -53,7 +56,7 @@ impl Identities {
         let is_wanted = |service: &Name| asked.spiffe_id.is_empty() || id(service).to_string() == asked.spiffe_id;
         let wanted: Vec<Name> = services_of(&rights).into_iter().filter(is_wanted).collect();
         if wanted.is_empty() {
-            return Err(Status::permission_denied(format!("this program ({caller}) is not what it asks to be")));
+            return Err(Status::permission_denied(format!("this program ({caller}) is not authorized for the requested SPIFFE ID, or has no service identity")));
         }
         let mut signed = Vec::new();
         for service in wanted {
@@ -79,17 +82,17 @@ impl Identities {
                 _ => return Err(Status::unavailable(text)),
             };
             let svid = svid.and_then(|answer| answer["SVID"].as_str().map(str::to_owned));
-            let svid = svid.ok_or_else(|| Status::unavailable("a server's answer cannot be read"))?;
+            let svid = svid.ok_or_else(|| Status::unavailable("the server's JWT-SVID response cannot be read"))?;
             signed.push(Jwtsvid { spiffe_id: id(&service).to_string(), svid, hint: service.to_string() });
         }
         Ok(signed)
     }
 
-    /// Who a token is, if it is for this audience.
+    /// Validates a JWT-SVID for an audience, and returns its SPIFFE ID and claims.
     pub(super) async fn validate_svid(&self, asked: ValidateJwtsvidRequest) -> Result<ValidateJwtsvidResponse, Status> {
-        let refused = |why: String| Status::invalid_argument(format!("the JWT-SVID is refused: {why}"));
+        let refused = |why: String| Status::invalid_argument(format!("the JWT-SVID was rejected: {why}"));
         if asked.audience.is_empty() {
-            return Err(Status::invalid_argument("the request names no audience"));
+            return Err(Status::invalid_argument("the request must specify an audience"));
         }
         let trust_domain = svid::trust_domain(&asked.svid).map_err(refused)?;
         let deadline = Instant::now() + KEY_WITHIN;
@@ -100,7 +103,7 @@ impl Identities {
             } else {
                 let document = roots.federated().find(|(other, _)| **other == trust_domain);
                 let (_, document) = document.ok_or_else(|| {
-                    refused(format!("it is of the trust domain `{trust_domain}`, of which there is no bundle here"))
+                    refused(format!("this agent has no bundle for the token's trust domain `{trust_domain}`"))
                 })?;
                 document::read(document).map_err(refused)?.keys
             };

@@ -23,7 +23,7 @@ use super::{
 use crate::rpcs::{Answers, rpcs};
 
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
-/// The most secrets that one stream asks for.
+/// Maximum number of secrets that one stream may request.
 const NAMES_MAX: usize = 64;
 
 /// The key in Envoy's node metadata that selects plain roots (`true`) or Envoy's SPIFFE validator (`false`). SPIRE reads the same key.
@@ -37,7 +37,7 @@ impl Secrets {
     }
 }
 
-/// Whether the node asks for Envoy's SPIFFE validator, or `None` if its metadata does not say.
+/// Returns whether the node requests Envoy's SPIFFE validator, or `None` if its metadata does not specify that.
 fn wants_spiffe_validator(node: &Node) -> Option<bool> {
     match node.metadata.as_ref()?.fields.get(DISABLE_SPIFFE_VALIDATION)?.kind.as_ref()? {
         Kind::BoolValue(is_disabled) => Some(!is_disabled),
@@ -66,14 +66,16 @@ struct Subscription {
     is_wildcard: bool,
     /// The version and nonce of the latest response.
     version: u64,
-    /// Federated trust domains that are left out until the next change, because the client rejected a response with their roots. Envoy keeps
-    /// its previous secret after a rejection, so one unreadable root would otherwise block our own rotation and every other bundle update.
+    /// Federated trust domains that are omitted until the next change, because the client rejected a response that
+    /// contained their roots. Envoy keeps its previous secret after a rejection, so one unreadable root would otherwise
+    /// block the local root rotation and every other bundle update.
     withheld: Vec<String>,
 }
 
 impl Subscription {
-    /// Ignores the request's nonce, which can only come from an earlier stream. Versions continue from the client's, so that the first
-    /// response does not look like one that the client already has.
+    /// Creates a subscription from a stream's first request. The request's nonce is ignored, because it can only come
+    /// from an earlier stream. Versions continue from the client's version, so that the first response does not look
+    /// like one that the client already has.
     fn new(first: DiscoveryRequest) -> Self {
         Self {
             node: first.node.unwrap_or_default(),
@@ -108,7 +110,8 @@ impl Subscription {
         !suspects.is_empty()
     }
 
-    /// The next response, or `None` if the client has unsubscribed. Unknown names are an error only if no name is known.
+    /// Builds the next response. Returns `None` if the client has unsubscribed. Unknown secret names are an error only
+    /// if all requested names are unknown.
     fn respond(&mut self, caller: &Caller, identity: &Identity) -> Result<Option<DiscoveryResponse>, Status> {
         let resources = self.resources(identity);
         let names = if self.is_wildcard { resources.all_names() } else { self.names.clone() };
@@ -141,7 +144,8 @@ impl Subscription {
         Ok(Some(response(&secrets, self.version)))
     }
 
-    /// Earlier releases named the node after its service, set no metadata, and verified upstreams with [`ROOTS_BY_DOMAIN`]. A handwritten
+    /// Returns whether the Envoy configuration looks like one that an older release generated. Those releases named the
+    /// node after its service, set no metadata, and verified upstreams with [`ROOTS_BY_DOMAIN`]. A handwritten
     /// configuration can look the same, so the agent only warns.
     fn is_outdated_bootstrap(&self, identity: &Identity) -> bool {
         let Node { id, cluster, metadata } = &self.node;
@@ -153,10 +157,10 @@ impl Subscription {
 
 fn check(asked: &DiscoveryRequest) -> Result<(), Status> {
     if !asked.type_url.is_empty() && asked.type_url != SECRET {
-        return Err(Status::invalid_argument(format!("only {SECRET} can be asked for here")));
+        return Err(Status::invalid_argument(format!("unsupported resource type; only {SECRET} is served")));
     }
     if asked.resource_names.len() > NAMES_MAX {
-        return Err(Status::invalid_argument(format!("more than {NAMES_MAX} secrets are asked for on one stream")));
+        return Err(Status::invalid_argument(format!("the request names more than {NAMES_MAX} secrets, which is the limit for one stream")));
     }
     Ok(())
 }
@@ -192,7 +196,7 @@ impl Secrets {
                     check(&request)?;
                     if let Some(error) = &request.error_detail {
                         let error = Given::new(&error.message);
-                        log::error!(%caller, %error, "Envoy refuses a secret, and continues with the former one");
+                        log::error!(%caller, %error, "Envoy rejected an SDS secret and keeps using the previous one");
                     }
                     match &mut subscription {
                         Some(subscription) => if !subscription.update(request, &identity) {

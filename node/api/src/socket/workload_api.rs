@@ -1,5 +1,5 @@
-//! SPIFFE's Workload API: X.509-SVIDs, JWT-SVIDs and bundles, as streams. Each message is everything, the first comes at once, and the next when something
-//! has changed.
+//! The SPIFFE Workload API, which serves X.509-SVIDs, JWT-SVIDs and trust bundles. Each stream message contains the
+//! complete current state. The first message is sent immediately, and another follows every change.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::rpcs::{Answers, rpcs};
 
-/// What each request must have among its metadata: no web page can send it.
+/// The metadata entry that every request must carry. A web page cannot set it, so browsers cannot call this API.
 const HEADER: (&str, &str) = ("workload.spiffe.io", "true");
 
 pub(super) struct WorkloadApi(Arc<Identities>);
@@ -35,11 +35,11 @@ fn check<T>(request: &Request<T>) -> Result<(), Status> {
     let (name, value) = HEADER;
     match request.metadata().get(name).is_some_and(|shown| shown == value) {
         true => Ok(()),
-        false => Err(Status::invalid_argument(format!("the request lacks the metadata `{name}: {value}`"))),
+        false => Err(Status::invalid_argument(format!("the request is missing the required metadata `{name}: {value}`"))),
     }
 }
 
-/// Certificates one after the other, as SPIFFE has them.
+/// Concatenates DER certificates, as the Workload API requires.
 fn joined<'a>(certificates: impl IntoIterator<Item = &'a Der>) -> Bytes {
     certificates.into_iter().flat_map(|der| der.as_bytes().iter().copied()).collect()
 }
@@ -61,7 +61,7 @@ fn bundles(roots: &Roots) -> X509BundlesResponse {
     X509BundlesResponse { crl: Vec::new(), bundles: federated(roots).into_iter().chain([own]).collect() }
 }
 
-/// The roots of other trust domains.
+/// Returns the roots of the federated trust domains.
 fn federated(roots: &Roots) -> BTreeMap<String, Bytes> {
     let others = roots.federated_anchors();
     others.map(|(trust_domain, roots)| (format!("spiffe://{trust_domain}"), joined(&roots))).collect()

@@ -1,4 +1,4 @@
-//! `PUT /v1/carrack/ca/server-ca-rotation`: another root for the server CA of this datacenter.
+//! `PUT /v1/carrack/ca/server-ca-rotation`: replaces the root of this datacenter's server CA.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -23,7 +23,8 @@ use crate::http::{error::HttpError, request::context::Call};
 struct Replaced {
     #[serde(rename = "RootID")]
     root: String,
-    /// False: it was replaced just now, or after the removal of the server that was named.
+    /// False if the request was a no-op, because the root was already replaced recently or after the named server was
+    /// removed.
     is_new: bool,
     /// Present if the previous root had expired.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,9 +36,10 @@ const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not c
     directory. Other datacenters do not trust the new root: run `carrack federation remove` in the primary for each affected secondary, and \
     join it again with a new token and empty data directories";
 
-/// With `RemovedNodeID` only if that server may have opened the key of the present root: the same may be said again.
+/// Replaces the root of the server CA. If the request has `RemovedNodeID`, the root is replaced only if that server
+/// could have decrypted the current root key, so the request is idempotent.
 pub(crate) async fn rotate(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the rotation of the server CA", &call.body)?;
+    let mut fields = Fields::of_body("the server CA rotation request", &call.body)?;
     let removed = fields.index("RemovedNodeID")?.map(NodeId);
     fields.finish()?;
     let view = call.committed_view().await?;
@@ -49,7 +51,7 @@ pub(crate) async fn rotate(call: Call) -> Result<Response, HttpError> {
     if is_new {
         let command = operator_replacement(&call.edge.context.builtin, state, call.now());
         let proposed = call.propose(command.map_err(|error| HttpError::Internal(chain_of(&*error)))?).await;
-        // The leader replaces it too after `ca revoke --server`, and may have been quicker.
+        // The leader also replaces the root after `ca revoke --server`, and may have won the race.
         if let (Err(HttpError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {
             let view = call.committed_view().await?;
             if !had_key(view.state(), node)? {
@@ -63,7 +65,7 @@ pub(crate) async fn rotate(call: Call) -> Result<Response, HttpError> {
             accessor = view.caller.accessor().map(log::display),
             removed = removed.map(log::display),
             warning,
-            "an operator has replaced the root of the server CA"
+            "an operator replaced the root of the server CA"
         );
         let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
         root = active(&after.state)?;
@@ -73,18 +75,18 @@ pub(crate) async fn rotate(call: Call) -> Result<Response, HttpError> {
 
 fn active(state: &State) -> Result<String, HttpError> {
     let active = state.roots(Ca::Server).active().map(|root| root.made.id.to_string());
-    active.ok_or_else(|| HttpError::Unavailable("this datacenter has not begun".into()))
+    active.ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))
 }
 
-/// Whether a server that was removed may have opened the key of the present root.
+/// Returns whether a removed server could have decrypted the key of the current server CA root.
 fn had_key(state: &State, node: NodeId) -> Result<bool, HttpError> {
     if let Some(member) = state.member(node) {
         let name = &member.name;
         return Err(HttpError::Conflict(format!(
-            "{name} is still a server of this datacenter, and could open the key of the next root too: `carrack members remove {name}` first"
+            "{name} is still a server of this datacenter and could also decrypt the key of the next root; run `carrack members remove {name}` first"
         )));
     }
     let removed =
-        state.removed_member(node).ok_or_else(|| HttpError::NotFound(format!("there was no server {node} here")))?;
+        state.removed_member(node).ok_or_else(|| HttpError::NotFound(format!("this datacenter has no current or removed server with node ID {node}")))?;
     Ok(had_server_root(state, removed.node))
 }

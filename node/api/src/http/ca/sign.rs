@@ -1,4 +1,4 @@
-//! Leaves for keys that their holders made themselves, and the switch that stops all issuing.
+//! Handlers that sign certificate signing requests (CSRs), and that halt or resume certificate issuance.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -13,19 +13,21 @@ use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest,
 use super::roots::bundle_pem;
 use crate::http::{bodies::ca::SignedCertificate, embedded_agent::of_issue, error::HttpError, request::context::Call};
 
-/// PEM needs four characters for three bytes, and some for lines and labels.
+/// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
+/// more.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 
-/// `PUT /v1/carrack/sign`: what the token may be is decided on the identity in the CSR, here and again in the log.
+/// `PUT /v1/carrack/sign`: signs a CSR. The token is authorized against the identity in the CSR, both here and again
+/// when the Raft log applies the issuance record.
 pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the request", &call.body)?;
     let csr = fields.some_text("Csr")?;
     let slot = fields.some_text("Slot")?;
     let ttl = fields.span("TTL")?;
     fields.finish()?;
-    let csr = csr.ok_or_else(|| HttpError::BadRequest("Csr is missing: the PEM of a certificate request".into()))?;
+    let csr = csr.ok_or_else(|| HttpError::BadRequest("Csr is missing: set it to a PEM-encoded certificate signing request".into()))?;
     let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
-    let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is refused: {error}")))?;
+    let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
     let token = call.local_view()?.token()?.clone();
     let keeper = Keeper::Login(token.accessor);
     let request = IssueRequest {
@@ -37,7 +39,7 @@ pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
         dns_names: DnsNames::All,
     };
     let issued = call.edge.context.desk.issue(request).await.map_err(of_issue)?;
-    // The log has decided on the token; only the roots to trust are still to be told.
+    // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
     let applied = call.edge.context.replica.state();
     Ok(call.json(&signed(&issued, &applied.state)?)?.with_index(issued.index).into_response())
 }
@@ -55,19 +57,19 @@ fn signed(issued: &Issued, state: &State) -> Result<SignedCertificate, HttpError
     })
 }
 
-/// The leaf as PEM.
+/// Encodes a certificate as PEM.
 fn certificate_pem(certificate: &Der) -> String {
     pem::encode(pem::CERTIFICATE, certificate)
 }
 
 /// `PUT /v1/carrack/halt`
 pub(crate) async fn halt(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the switch", &call.body)?;
+    let mut fields = Fields::of_body("the halt request", &call.body)?;
     let halted = fields.flag("Halted")?;
     fields.finish()?;
-    let halted = halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: true or false".into()))?;
+    let halted = halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: set it to true or false".into()))?;
     let view = call.committed_view().await?;
-    log::warn!(halted, accessor = view.caller.accessor().map(log::display), "the switch for issuing is set");
+    log::warn!(halted, accessor = view.caller.accessor().map(log::display), "an operator requested to halt or resume certificate issuance");
     call.propose(Command::SetHalt { halted }).await?;
     call.yes()
 }

@@ -1,4 +1,5 @@
-//! `GET /v1/carrack/ca`: the roots, what is left under each, the rotation under way and what it waits for, in words.
+//! `GET /v1/carrack/ca`: reports the roots, the certificates that remain under each root, the rotation in progress, and
+//! the conditions that block it.
 
 mod descriptions;
 
@@ -24,38 +25,41 @@ use serde::Serialize;
 use super::{compromise::waits, revoked_issuers::revoked_issuer_advice};
 use crate::http::{error::HttpError, login::unix::UNIX, operator::raft, request::context::Call};
 
-/// The most leaves under a retired root among which those are looked for that nobody renews.
+/// A retired root is scanned for certificates that no agent renews only if it has at most this many certificates in
+/// use.
 const UNATTENDED_AMONG_MAX: u64 = 1000;
-/// The most of them that are shown.
+/// Maximum number of certificates that the status lists, per retired root, as not renewed by any agent.
 const UNATTENDED_SHOWN_MAX: usize = 16;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct CaStatus {
     datacenter: String,
-    /// Where roots are rotated.
+    /// The primary datacenter, which runs root rotations.
     primary: String,
     halted: bool,
-    /// Why nothing is issued here although nobody is known to have halted it.
+    /// Set if this datacenter has stopped issuing certificates because it cannot confirm that the primary has not
+    /// halted issuance. Contains the explanation.
     halt_unknown: Option<String>,
-    /// The number of the activation under which this datacenter issues.
+    /// Sequence number of the root activation under which this datacenter issues certificates.
     activation: u64,
     rotation: Option<RotationEntry>,
-    /// In a secondary: the primary's activation that this datacenter does not follow yet.
+    /// In a secondary datacenter: a root activation by the primary that this datacenter has not applied yet.
     following: Option<FollowingEntry>,
-    /// On another server than the leader: who leads, and alone knows which servers do not answer.
+    /// The leader's name, if this server is not the leader. Only the leader knows which servers are unreachable.
     leader: Option<String>,
     last_rotation: Option<RotationEntry>,
-    /// The rotation that was taken back last, and how far it had come: `abandoned` had activated nothing.
+    /// The most recently rolled-back rotation, with the phase that it reached. `abandoned` means that it never
+    /// activated a root.
     taken_back: Option<RotationEntry>,
     rotation_period: Option<String>,
-    /// Why the root is not rotated by itself, although that is wanted.
+    /// The reason why scheduled root rotation is blocked although a schedule is configured.
     schedule_held: Option<&'static str>,
     roots: Vec<RootEntry>,
     datacenters: Vec<DatacenterEntry>,
-    /// Servers in other hands, until nothing that they had is worth anything.
+    /// Compromised servers. A server stays listed until none of the keys that it held is trusted any more.
     compromised_servers: Vec<CompromisedEntry>,
-    /// Of the server CA of this datacenter.
+    /// The roots of this datacenter's server CA.
     server_roots: Vec<ServerRootEntry>,
     log_time: String,
 }
@@ -69,7 +73,7 @@ struct CompromisedEntry {
     node_name: Option<String>,
     reason: String,
     since: String,
-    /// What comes first; none: the leader is at it.
+    /// The condition that blocks the response to the compromise. `None` if the leader is working on it.
     waits: Option<String>,
 }
 
@@ -80,7 +84,7 @@ struct ServerRootEntry {
     id: String,
     phase: &'static str,
     not_after: String,
-    /// Who shows a certificate under it.
+    /// The servers whose TLS certificate was issued under this root.
     servers: Vec<String>,
 }
 
@@ -90,7 +94,7 @@ struct FollowingEntry {
     activation: u64,
     #[serde(rename = "RootID")]
     root: String,
-    /// What it waits for.
+    /// The conditions that keep this datacenter from activating the root.
     waits: Vec<String>,
 }
 
@@ -100,7 +104,7 @@ struct RotationEntry {
     #[serde(rename = "ID")]
     id: u64,
     cause: &'static str,
-    /// `making`, `bridging`, `waiting`, `activating`, `flipping`, or how it ended.
+    /// The current phase (see `descriptions::phase`), or the outcome if the rotation has finished.
     phase: String,
     #[serde(rename = "FormerRootID")]
     former_root: String,
@@ -112,15 +116,15 @@ struct RotationEntry {
     began_at: String,
     activated_at: Option<String>,
     ended_at: Option<String>,
-    /// What it waits for.
+    /// The conditions that block the rotation's next step.
     waits: Vec<String>,
-    /// Whether it makes the former root active again.
+    /// Whether the rotation is a rollback, which reactivates the previous root.
     rolls_back: bool,
-    /// Whether it is the response to a compromise, which cannot be rolled back.
+    /// Whether the rotation responds to a compromise. Such a rotation cannot be rolled back.
     irreversible: bool,
-    /// Who can verify nobody for a while, if it goes on without those that it waits for.
+    /// The parties that would temporarily fail to verify peer certificates if activation were forced now.
     cut_off_if_forced: Vec<String>,
-    /// The end of the partner wait, while the rotation is in it.
+    /// The deadline for federated trust domains to fetch the new root, while the rotation is waiting for them.
     partner_wait_until: Option<String>,
 }
 
@@ -141,14 +145,15 @@ struct RootEntry {
     /// If an issuer under this root is revoked: the impact and the recovery steps.
     revoked_issuer_advice: Option<String>,
     leaves: Vec<LeavesEntry>,
-    /// Of a retired one: why it is still in the bundle.
+    /// For a retired root: the reasons why it is still in the trust bundle.
     waits: Vec<String>,
-    /// Of a retired one: leaves in use in this datacenter that no agent renews, and how many there are.
+    /// For a retired root: this datacenter's certificates that are in use and that no agent renews. The list is capped;
+    /// `unattended_leaves` is the total.
     unattended: Vec<UnattendedEntry>,
     unattended_leaves: u64,
 }
 
-/// A leaf that somebody has fetched for himself.
+/// A certificate that no agent renews, usually because a client requested it directly.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct UnattendedEntry {
@@ -156,7 +161,8 @@ struct UnattendedEntry {
     serial_number: String,
     slot: String,
     not_after: String,
-    /// Whether an agent held it for a login that a newer one has replaced, for example after a restart of the agent.
+    /// Whether an agent held the certificate for a login that has since been replaced, for example after the agent
+    /// restarted.
     abandoned: bool,
 }
 
@@ -168,7 +174,7 @@ struct BridgeEntry {
     not_after: String,
 }
 
-/// What is left under a root in one datacenter.
+/// Counts of the certificates that remain under a root in one datacenter.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct LeavesEntry {
@@ -186,16 +192,16 @@ struct DatacenterEntry {
     halted: bool,
     absent_servers: u64,
     lagging_agents: u64,
-    /// When it was heard last; of this datacenter: now.
+    /// When the datacenter's last status report arrived. For the local datacenter, this is the current time.
     heard_at: Option<String>,
 }
 
-/// The handler.
+/// `GET /v1/carrack/ca`
 pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let view = call.view().await?;
     let absent = call.edge.context.presence.absent(&call.edge.context.replica);
     let mut status = status(view.state(), call.now(), &absent, call.edge.context.polled_refresh_hint)?;
-    // The leader alone knows why a step fails.
+    // Only the leader knows why a rotation step is failing.
     if let (Some(rotation), Some(trouble)) = (&mut status.rotation, call.edge.context.troubles.of(ROTATE)) {
         rotation.waits.push(trouble);
     }
@@ -211,7 +217,7 @@ fn status(
     absent: &BTreeSet<NodeId>,
     own_hint: Option<Duration>,
 ) -> Result<CaStatus, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("this datacenter has not begun".into()))?;
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))?;
     let own = (cluster.datacenter.clone(), state.own_standing(|node| absent.contains(&node)));
     let others = state.datacenters().filter_map(|other| {
         let heard = state.standing_of(&other.name)?;
@@ -319,7 +325,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
             last_not_after: last.map(|last| last.to_string()),
         })
     });
-    // What a retired root waits for the primary knows, and it alone.
+    // Only the primary datacenter knows why a retired root cannot be pruned yet.
     let is_asked = root.phase == RootPhase::Retired && state.primary().is_none();
     let depends = if is_asked { state.depends_on(root, now) } else { Vec::new() };
     let (unattended_leaves, unattended) = unattended(state, root);
@@ -345,7 +351,8 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
     }
 }
 
-/// The leaves under a retired root that nobody renews by himself, counted while they are few: before that, agents are still at theirs.
+/// Returns the count and a sample of the certificates under a retired root that no agent renews. Returns nothing while
+/// more than `UNATTENDED_AMONG_MAX` are in use, because agents are then still renewing theirs.
 fn unattended(state: &State, root: &Root) -> (u64, Vec<UnattendedEntry>) {
     let current = || state.own_standing(|_| false).of_root(&root.made.id).map_or(0, |standing| standing.current);
     if root.phase != RootPhase::Retired || !(1..=UNATTENDED_AMONG_MAX).contains(&current()) {
@@ -367,8 +374,9 @@ fn unattended(state: &State, root: &Root) -> (u64, Vec<UnattendedEntry>) {
     (records.len() as u64, records.iter().take(UNATTENDED_SHOWN_MAX).map(entry).collect())
 }
 
-/// The tokens of programs that have logged in again at an agent's socket. An agent keeps these tokens in memory, so after a restart it never
-/// renews their leaves. A token's description identifies the node and the program.
+/// Returns the tokens that were replaced when a program logged in again at an agent's socket. An agent keeps these
+/// tokens in memory, so after a restart it never renews their certificates. A token's description identifies the node
+/// and the program.
 fn replaced_socket_logins(state: &State) -> BTreeSet<AccessorId> {
     let is_unix = |name: &Name| state.logins().method(name).is_some_and(|method| method.kind == UNIX);
     let mut logins: Vec<_> =

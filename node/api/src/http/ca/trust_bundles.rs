@@ -1,4 +1,4 @@
-//! The bundle of this trust domain, for others, and those of other trust domains.
+//! Handlers that publish this trust domain's bundle and manage the bundles of federated trust domains.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::http::{
     request::context::{Call, View},
 };
 
-/// Where other trust domains ask for it.
+/// The path at which other trust domains fetch this trust domain's bundle.
 pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 
-/// `GET /v1/carrack/bundle`: in SPIFFE's form, for anybody.
+/// `GET /v1/carrack/bundle`: returns the trust bundle in the SPIFFE bundle format. Requires no token.
 pub(crate) async fn own(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     Ok(call.json(&own_document(view.state(), call.edge.context.refresh_hint))?.into_response())
@@ -36,12 +36,12 @@ fn own_document(state: &State, refresh_hint: Duration) -> Value {
     document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.bundle_sequence(), refresh_hint)
 }
 
-/// Another trust domain.
+/// The JSON representation of a federated trust domain.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Entry {
     trust_domain: String,
-    /// In SPIFFE's form; absent: it has not come yet.
+    /// The bundle in the SPIFFE bundle format. Absent if it has not been fetched yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     bundle: Option<Value>,
     roots: usize,
@@ -53,7 +53,7 @@ struct Entry {
     spiffe_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     came_at: Option<String>,
-    /// In the primary datacenter: why this server's last fetch failed.
+    /// In the primary datacenter: the error from this server's last attempt to fetch the bundle.
     #[serde(skip_serializing_if = "Option::is_none")]
     trouble: Option<String>,
     /// In the response to a write: the entries of the supplied bundle that were not stored, with the reasons.
@@ -100,7 +100,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     call.read(WatchKey::FederatedBundles, read).await
 }
 
-/// What is to be known of another trust domain.
+/// The parsed body of a request to set a federated trust domain's bundle or bundle endpoint.
 struct Wanted {
     document: Option<String>,
     ignored: Vec<String>,
@@ -119,13 +119,13 @@ impl Wanted {
             Value::String(text) => Some(text),
             document => Some(document.to_string()),
         };
-        let refused = |why: String| bad(format!("the bundle is refused: {why}"));
+        let refused = |why: String| bad(format!("the bundle is invalid: {why}"));
         let supplied = document.as_deref().map(document::read_supplied).transpose().map_err(refused)?;
         let document = supplied.as_ref().map(document::Bundle::to_stored).transpose().map_err(refused)?;
         let ignored = supplied.map(|bundle| bundle.ignored).unwrap_or_default();
         let endpoint = match (url, spiffe_id) {
             (None, None) => None,
-            (None, Some(_)) => return Err(bad("SpiffeID needs URL: where the server with this name is".into())),
+            (None, Some(_)) => return Err(bad("SpiffeID requires URL: set URL to the bundle endpoint that has this SPIFFE ID".into())),
             (Some(url), id) => {
                 check_bundle_url(&url, id.is_some()).map_err(|why| bad(format!("URL: {why}")))?;
                 id.as_deref().map(endpoint_id).transpose()?;
@@ -133,7 +133,7 @@ impl Wanted {
             }
         };
         if document.is_none() && endpoint.is_none() {
-            return Err(bad("Bundle and URL are missing: the bundle in SPIFFE's form, or where to ask for it".into()));
+            return Err(bad("Bundle and URL are missing: supply the bundle in SPIFFE format, or the URL of a bundle endpoint".into()));
         }
         Ok(Self { document, ignored, endpoint })
     }
@@ -143,7 +143,7 @@ fn endpoint_id(text: &str) -> Result<SpiffeUri, HttpError> {
     let invalid = |why: String| HttpError::BadRequest(format!("SpiffeID is invalid: {why}"));
     let id = text.parse::<SpiffeUri>().map_err(|error| invalid(error.to_string()))?;
     if id.path().is_empty() {
-        return Err(invalid(format!("it needs the path of the endpoint's server, for example {id}/spire/server")));
+        return Err(invalid(format!("the ID needs the path of the endpoint's server, for example {id}/spire/server")));
     }
     Ok(id)
 }
@@ -153,7 +153,7 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
     let domain = id.trust_domain();
     let is_own = state.cluster().is_some_and(|cluster| cluster.trust_domain == *domain);
     let advice = if domain == served {
-        "give Bundle too (--bundle FILE)".to_owned()
+        "also set Bundle (--bundle FILE)".to_owned()
     } else if is_own || state.federated_bundle(domain).is_some() {
         return Ok(());
     } else {
@@ -164,7 +164,8 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
     )))
 }
 
-/// `PUT /v1/carrack/bundles/<trust domain>`: what the request does not name stays as it is.
+/// `PUT /v1/carrack/bundles/<trust domain>`: creates or updates a federated bundle. Fields that the request omits keep
+/// their values.
 pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
     let trust_domain = trust_domain(&call)?;
     let wanted = Wanted::read(&call.body)?;
@@ -188,7 +189,7 @@ pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
         modified: Revision::default(),
     };
     let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle) }).await?;
-    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "the bundle of another trust domain is set");
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "set the bundle of a federated trust domain");
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let entry = applied
         .state
@@ -203,10 +204,10 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     view.state().only_in_primary("a bundle of another trust domain")?;
     if view.state().federated_bundle(&trust_domain).is_none() {
-        return Err(HttpError::NotFound("there is no bundle of this trust domain".into()));
+        return Err(HttpError::NotFound("no bundle is configured for this trust domain".into()));
     }
     call.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
-    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "another trust domain is trusted no more");
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "deleted the bundle of a federated trust domain; it is no longer trusted");
     call.yes()
 }
 

@@ -1,4 +1,4 @@
-//! Requests that servers of other datacenters, or agents, pass on for their clients.
+//! Handles client requests that an agent or a server in another datacenter has forwarded to this server.
 
 use axum::{
     Router,
@@ -11,7 +11,7 @@ use tower::ServiceExt;
 use super::outbound::{ANSWER_BYTES_MAX, is_passed_on};
 use crate::http::{routes::written_table, state::Edge};
 
-/// Answers a request that another datacenter's server has passed on, as it would be answered here.
+/// Runs a forwarded request through the local router and returns the response.
 pub(crate) async fn answer_forwarded(edge: &Edge, router: &Router, request: ForwardedRequest) -> ForwardedResponse {
     let uri: Result<Uri, _> = request.path_and_query.parse();
     let Ok(uri) = uri else { return plain(StatusCode::BAD_REQUEST, "the path cannot be decoded") };
@@ -25,7 +25,7 @@ pub(crate) async fn answer_forwarded(edge: &Edge, router: &Router, request: Forw
     let Ok(response) = router.clone().oneshot(forwarded).await;
     let (parts, body) = response.into_parts();
     let Ok(body) = to_bytes(body, ANSWER_BYTES_MAX).await else {
-        let text = format!("the answer has more than {ANSWER_BYTES_MAX} bytes: ask a server of that datacenter itself");
+        let text = format!("the response has more than {ANSWER_BYTES_MAX} bytes and cannot be forwarded; send the request directly to a server in the target datacenter");
         return plain(StatusCode::INSUFFICIENT_STORAGE, &text);
     };
     // The sender waits until it has replicated this revision, so it must be a revision of the primary's log.

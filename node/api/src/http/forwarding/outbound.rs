@@ -1,5 +1,5 @@
-//! Requests that another datacenter answers: those with its name in `dc`, and in a secondary the writes of what holds everywhere.
-//! The token is not looked at here: it may be one of that datacenter alone, which checks it itself.
+//! Forwards requests to another datacenter: requests that name it in `?dc=`, and a secondary's writes to global data.
+//! This module does not check the token, which may be local to the target datacenter. The target checks it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,26 +23,27 @@ use crate::http::{
     state::Edge,
 };
 
-/// How long another datacenter may take to answer what does not wait for a change: the slowest is a change of the CA configuration, which
-/// waits for a rotation.
+/// Timeout for a forwarded request that is not a blocking query. The slowest such request is a CA configuration change,
+/// which waits for a root rotation.
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
-/// The largest answer that is passed on: a list of ten thousand tokens.
+/// Maximum size of a forwarded response. It fits a list of 10,000 tokens.
 pub(crate) const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// How long a write in the primary waits to be here too, so that its sender reads what he wrote.
+/// How long a secondary waits for a forwarded write to replicate back from the primary, so that the client can read its
+/// own write.
 const HERE_WITHIN: Duration = Duration::from_secs(5);
 
-/// A secret that no token has.
+/// A placeholder secret that matches no token.
 const NOBODY: &str = "nobody";
 const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
-/// How long a request may take that is answered elsewhere.
+/// Returns the timeout for a forwarded request.
 pub(crate) fn answered_within(parameters: &Parameters) -> Duration {
     let wait = parameters.waits();
-    // The jitter is a sixteenth at most.
+    // The extra eighth covers the blocking query's jitter, which is at most a sixteenth of the wait time.
     if parameters.index > 0 { wait + wait / 8 + ANSWER_WITHIN } else { ANSWER_WITHIN }
 }
 
-/// A request as it is passed on, should it be.
+/// A buffered request, kept in case it has to be forwarded.
 pub(crate) struct Passage {
     parts: Parts,
     body: Bytes,
@@ -53,7 +54,7 @@ impl Passage {
         Self { parts, body }
     }
 
-    /// Has the request answered by another datacenter.
+    /// Forwards the request to another datacenter and returns its response.
     pub(crate) async fn to(
         self,
         edge: &Arc<Edge>,
@@ -63,7 +64,7 @@ impl Passage {
     ) -> Result<Response, HttpError> {
         if !route.is_forwardable {
             return Err(HttpError::BadRequest(format!(
-                "`dc` names the datacenter `{}`, but this is about the machine that is asked: ask a server or agent there",
+                "`dc` names the datacenter `{}`, but this route is specific to the node that receives it and cannot be forwarded; send the request to a server or agent in that datacenter",
                 Given::new(datacenter)
             )));
         }
@@ -89,11 +90,11 @@ impl Passage {
         Ok(response(answered))
     }
 
-    /// Sends this request to `datacenter` without its body to check authorization, because the token may be local to that datacenter.
-    /// Returns the response if it is a refusal.
+    /// Checks authorization by sending this request to `datacenter` without its body, because the token may be local to
+    /// that datacenter. Returns the response if the request is rejected.
     ///
-    /// Every release checks the token before it parses the body. So a body that is not JSON gets 400 exactly when the token is accepted, and
-    /// changes nothing.
+    /// Every release checks the token before it parses the body. A body that is not JSON therefore gets status 400
+    /// exactly when the token is accepted, and changes nothing.
     pub(crate) async fn remote_refusal(
         &self,
         edge: &Edge,
@@ -112,7 +113,8 @@ impl Passage {
         Ok((answered.status != StatusCode::BAD_REQUEST).then(|| response(answered)))
     }
 
-    /// The request as a server of this datacenter answers it. What it says of a datacenter that server reads.
+    /// Builds the request that an agent forwards to a server in its own datacenter. Any `?dc=` parameter is left for
+    /// that server to handle.
     pub(crate) fn to_server(&self, parameters: &Parameters) -> Result<ForwardedRequest, HttpError> {
         Ok(ForwardedRequest {
             method: self.parts.method.clone(),
@@ -122,7 +124,8 @@ impl Passage {
         })
     }
 
-    /// The path and the query, without the token and with the datacenter that shall answer, if it is not the one that was named.
+    /// Returns the path and query without the `token` parameter. If `datacenter` is given, it replaces the `dc`
+    /// parameter.
     fn path_and_query(&self, datacenter: Option<&str>) -> Result<String, HttpError> {
         let uri = &self.parts.uri;
         let is_kept = |pair: &&str| {
@@ -133,7 +136,7 @@ impl Passage {
         let own = datacenter.map(|datacenter| format!("dc={datacenter}"));
         let query: Vec<&str> = kept.chain(own.as_deref()).collect();
         let text = format!("{}?{}", uri.path(), query.join("&"));
-        // The name came from a client: it must not add anything to the query.
+        // The datacenter name comes from the client, so it must not be able to inject query parameters.
         let is_safe = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         match datacenter.filter(|name| !is_safe(name)) {
             None => Ok(text),
@@ -151,9 +154,10 @@ impl Passage {
             }
         }
         if let Some(secret) = &parameters.secret {
-            // What is no UUID is nobody's token, and may be another system's password: it is not shown around.
+            // A secret that is not a UUID cannot be a token and may be a password for another system, so it is never
+            // forwarded.
             let text = secret.as_uuid().map_or_else(|| NOBODY.to_owned(), |secret| secret.to_string());
-            let mut value = HeaderValue::from_str(&text).expect("a UUID is a header's value");
+            let mut value = HeaderValue::from_str(&text).expect("a UUID is a valid header value");
             value.set_sensitive(true);
             headers.push((CONSUL_TOKEN, value));
         }
@@ -161,7 +165,7 @@ impl Passage {
     }
 }
 
-/// The decoded name of a pair in a query.
+/// Returns the percent-decoded name of a `name=value` query pair.
 fn pair_name(pair: &str) -> Option<String> {
     let uri: Uri = format!("/?{pair}").parse().ok()?;
     let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&uri).ok()?;
@@ -177,25 +181,26 @@ fn of_call(error: CallError, is_write: bool) -> HttpError {
     }
 }
 
-/// Waits a while until a table of the primary is followed here up to a revision.
+/// Waits, with a timeout, until this datacenter has replicated the primary's `table` up to `revision`.
 async fn wait_until_here(edge: &Edge, table: Table, revision: u64) {
     let deadline = Instant::now() + HERE_WITHIN;
     let replica = &edge.context.replica;
     while Instant::now() < deadline {
         let applied = replica.state();
-        // A datacenter that follows nothing is not the one where this is waited for.
+        // The primary datacenter replicates from no other datacenter, so it has nothing to wait for.
         if applied.state.primary().is_none() || applied.state.progress(table).cursor.revision.0 >= revision {
             return;
         }
         let seen = applied.state.modified(&WatchKey::Followed);
         if let Err(error) = replica.wait_for(WatchKey::Followed, seen, deadline).await {
-            log::debug!(%error, "a write in the primary is not waited for");
+            log::debug!(%error, "cannot wait for a forwarded write to replicate from the primary datacenter");
             return;
         }
     }
 }
 
-/// What is passed on of an answer's headers: those that clients of Consul read.
+/// Returns whether a response header is forwarded to the client. Only the headers that Consul clients read are
+/// forwarded.
 pub(crate) fn is_passed_on(name: &HeaderName) -> bool {
     let others = [
         header::CONTENT_TYPE,
@@ -209,7 +214,7 @@ pub(crate) fn is_passed_on(name: &HeaderName) -> bool {
     begins.iter().any(|begin| name.as_str().starts_with(begin)) || others.contains(name)
 }
 
-/// An answer as it goes to the client.
+/// Converts a forwarded response to the response for the client.
 pub(crate) fn response(answered: ForwardedResponse) -> Response {
     let mut response = Response::new(Body::from(answered.body));
     *response.status_mut() = answered.status;

@@ -1,4 +1,4 @@
-//! The places of requests that other datacenters answer.
+//! Concurrency limits for requests that are forwarded to other datacenters.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -7,14 +7,15 @@ use crate::http::{
     request::parameters::Parameters,
 };
 
-/// The most blocking queries that wait for other datacenters at once.
+/// Maximum number of concurrent forwarded blocking queries.
 const WAITING_MAX: usize = 256;
-/// The most other requests that wait for other datacenters at once: none waits long.
+/// Maximum number of concurrent forwarded requests that are not blocking queries. These complete quickly.
 const PROMPT_MAX: usize = 256;
-/// The most requests without a token among either: anybody can send them.
+/// Maximum number of concurrent forwarded requests without a token, blocking or not. Anyone can send these.
 const ANONYMOUS_MAX: usize = 32;
 
-/// The places of requests that wait for other datacenters. Who waits for long takes none of those who do not.
+/// Semaphores that limit concurrent forwarded requests. Blocking queries have their own pool, so they cannot starve
+/// other requests.
 pub struct Forwarding {
     waiting: Semaphore,
     prompt: Semaphore,
@@ -28,7 +29,8 @@ impl Default for Forwarding {
 }
 
 impl Forwarding {
-    /// So many that wait, of the others, and without a token among either.
+    /// Creates limits for blocking queries (`waiting`), other requests (`prompt`), and requests of either kind without
+    /// a token (`anonymous`).
     pub(crate) const fn of(waiting: usize, prompt: usize, anonymous: usize) -> Self {
         Self {
             waiting: Semaphore::const_new(waiting),
@@ -37,7 +39,7 @@ impl Forwarding {
         }
     }
 
-    /// The places that a request takes.
+    /// Acquires the permits for one request, or fails with a rate limit error.
     pub(crate) fn places(&self, parameters: &Parameters) -> Result<Places<'_>, HttpError> {
         self.of_kind(parameters.index > 0, parameters.secret.is_some())
     }
@@ -53,7 +55,7 @@ fn place(of: &Semaphore) -> Result<SemaphorePermit<'_>, HttpError> {
     of.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
 }
 
-/// What a request takes while it is answered elsewhere.
+/// The permits that a request holds while it is being forwarded.
 type Places<'a> = (SemaphorePermit<'a>, Option<SemaphorePermit<'a>>);
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! `POST /v1/agent/connect/authorize`: whether a connection may be, decided on what this machine knows. A server and an agent read the
-//! same body and answer in the same form.
+//! `POST /v1/agent/connect/authorize`: decides from the node's local state whether a connection is allowed. Servers and
+//! agents accept the same request body and return the same response format.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::http::{
     },
 };
 
-/// What is asked.
+/// A request to authorize a connection from a client to a target service.
 pub(crate) struct Question {
     pub(crate) target: Name,
     destination: Party,
@@ -37,7 +37,8 @@ pub(crate) struct Question {
 }
 
 impl Question {
-    /// About a connection that a proxy has accepted. `chain`: what the client has shown, as far as the proxy passes it on.
+    /// Creates a request for a connection that a proxy has accepted. `chain` is the client's certificate chain in PEM,
+    /// to the extent that the proxy forwards it.
     pub(crate) fn of_connection(
         target: Name,
         client: ClientId,
@@ -50,15 +51,15 @@ impl Question {
         Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
     }
 
-    /// Reads the body. The target lies in `namespace` where the body names no other.
+    /// Parses the request body. The target belongs to `namespace` unless the body names another one.
     pub(crate) fn read(body: &Bytes, namespace: &Name, ours: &TrustDomain) -> Result<Self, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
-        let mut fields = Fields::of_body("the question", body)?;
+        let mut fields = Fields::of_body("the authorization request", body)?;
         let (target, client) = (fields.some_text("Target")?, fields.some_text("ClientCertURI")?);
         let number = fields.some_text("ClientCertSerial")?;
         let certificate = fields.some_text("ClientCert")?;
         if fields.some_text("Partition")?.is_some_and(|value| value != "default") {
-            return Err(bad("Partition must be `default`: there is no other here".into()));
+            return Err(bad("Partition must be `default`: carrack does not support admin partitions".into()));
         }
         let named = fields.some_text("Namespace")?.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
         let named = named.transpose().map_err(|error| bad(error.to_string()))?;
@@ -66,7 +67,7 @@ impl Question {
         let target = target.ok_or_else(|| bad("Target service must be specified".into()))?;
         let client = client.ok_or_else(|| bad("ClientCertURI must be specified".into()))?;
         let certificate = certificate.as_deref().map(client_certificate).transpose()?;
-        // The certificate's own serial counts where none is given.
+        // Fall back to the certificate's serial number if the request does not supply one.
         let given = number.map(|text| serial(&text)).transpose()?;
         let target = service("Target", &target, named.as_ref().unwrap_or(namespace))?;
         Ok(Self {
@@ -79,8 +80,8 @@ impl Question {
         })
     }
 
-    /// Rejects a path that carrack does not issue, as Consul does, unless `is_expected`: its trust domain is federated, or an intention
-    /// names the ID.
+    /// Rejects a SPIFFE ID whose path is not in a format that carrack issues, as Consul does. The ID is accepted anyway
+    /// if `is_expected` returns true, which means that its trust domain is federated or an intention names it.
     pub(crate) fn check_client_path(&self, is_expected: impl FnOnce(&TrustDomain) -> bool) -> Result<(), HttpError> {
         match &self.client {
             ClientId::Foreign(id) if id.to_spiffe_id().is_none() && !is_expected(id.trust_domain()) => {
@@ -91,13 +92,13 @@ impl Question {
         }
     }
 
-    /// The namespace of the client or the target, if that is a deleted one.
+    /// Returns the namespace of the client or the target, if that namespace has been deleted.
     pub(crate) fn deleted_namespace(&self, is_deleted: impl Fn(&str) -> bool) -> Option<&str> {
         let mut named = self.client.service().into_iter().chain([&self.target]).map(Name::namespace);
         named.find(|name| *name != DEFAULT_NAMESPACE && is_deleted(name))
     }
 
-    /// The question as the decision takes it.
+    /// Converts this request to the input of the authorization decision.
     pub(crate) fn connection<'a>(&'a self, request: Option<&'a Request>) -> Connection<'a> {
         Connection {
             request,
@@ -108,12 +109,14 @@ impl Question {
         }
     }
 
-    /// Whether who has issued the client's certificate counts, and not only what that says.
+    /// Returns whether the decision depends on the issuer of the client's certificate, and not only on the
+    /// certificate's contents.
     pub(crate) fn is_about_issuer(&self, is_any_revoked: bool) -> bool {
         self.certificate.as_ref().is_some_and(|shown| is_any_revoked || !shown.above.is_empty())
     }
 
-    /// Of the issuers that this server knows, the one that a leaf without a chain names.
+    /// Returns the known issuers that match the client certificate's authority key identifier. Returns nothing if the
+    /// client presented a chain.
     fn issuers(&self, state: &State) -> Vec<Der> {
         let Some(shown) = self.certificate.as_ref().filter(|shown| shown.above.is_empty()) else { return Vec::new() };
         let named = shown.facts.authority_key_id;
@@ -125,28 +128,31 @@ impl Question {
         if !found.is_empty() {
             return found;
         }
-        // A CA outside of the servers gives issuers key identifiers of its own.
+        // An external CA assigns its own key identifiers to issuers, so compare with the identifier in each issuer's
+        // certificate.
         let key_id = |der: &Der| CertificateFacts::read(der.as_bytes()).ok().and_then(|facts| facts.key_id);
         all().filter(|(_, der)| key_id(der) == named).map(|(_, der)| der.clone()).collect()
     }
 
-    /// What whoever asks must be allowed to do: be the target, and see who may reach it, as with Consul.
+    /// Returns the permissions that the caller needs, as in Consul: `service:write` and `intention:read` on the target.
     pub(crate) fn needs(&self) -> [Need<'_>; 2] {
         [Need::ServiceWrite(&self.target), Need::IntentionRead(&self.destination)]
     }
 }
 
-/// The roots in a federated bundle. A bundle that is missing, not fetched yet or unreadable has none, so its clients are denied.
+/// Returns the roots in a federated bundle. A bundle that is missing, not fetched yet or unreadable has no roots, so
+/// its clients are denied.
 pub(crate) fn federated_roots(document: Option<&str>) -> Vec<Der> {
     document.and_then(|document| document::read(document).ok()).map(|bundle| bundle.roots).unwrap_or_default()
 }
 
-/// The roots that this server trusts for another trust domain.
+/// Returns the roots that this server trusts for a federated trust domain.
 pub(crate) fn roots_of_partner(state: &State, partner: &TrustDomain) -> Vec<Der> {
     federated_roots(state.federated_bundle(partner).map(|bundle| bundle.document.as_str()))
 }
 
-/// A SPIFFE id, whose scheme and trust domain have no letter case (SPIFFE-ID, section 2). Its path has, and is never percent-encoded.
+/// Parses a client's SPIFFE ID. The scheme and trust domain are case-insensitive (SPIFFE-ID, section 2). The path is
+/// case-sensitive and never percent-encoded.
 fn client_id(text: &str, ours: &TrustDomain) -> Result<ClientId, SpiffeError> {
     let path = text.match_indices('/').nth(2).map_or(text.len(), |(place, _)| place);
     let (authority, path) = text.split_at(path);
@@ -155,7 +161,7 @@ fn client_id(text: &str, ours: &TrustDomain) -> Result<ClientId, SpiffeError> {
 
 fn client_certificate(text: &str) -> Result<ShownCertificate, HttpError> {
     let shown = pem::decode_certificates(text).ok().and_then(shown_certificate);
-    shown.ok_or_else(|| HttpError::BadRequest("ClientCert does not begin with a certificate in PEM".into()))
+    shown.ok_or_else(|| HttpError::BadRequest("ClientCert does not begin with a certificate in PEM format".into()))
 }
 
 fn shown_certificate(chain: Vec<Der>) -> Option<ShownCertificate> {
@@ -165,7 +171,7 @@ fn shown_certificate(chain: Vec<Der>) -> Option<ShownCertificate> {
     Some(ShownCertificate { der, facts, above: chain.collect(), is_whole_chain: false })
 }
 
-/// Consul's answer.
+/// The response body, in Consul's format.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Answered {
@@ -179,10 +185,11 @@ impl From<Authorized> for Answered {
     }
 }
 
-/// How long a server that has just started may take to catch up before it decides.
+/// How long a newly started server waits to catch up with the Raft log before it makes an authorization decision.
 pub(crate) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 
-/// On a server: from what it has applied, which needs no quorum, once it has caught up.
+/// Handles the request on a server. Once the server has caught up after startup, it decides from its applied state and
+/// needs no quorum.
 pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
     let trust_domain = &call.edge.context.identity.trust_domain;
     let question = Question::read(&call.body, &call.namespace()?, trust_domain)?;

@@ -1,4 +1,5 @@
-//! Config entries of the one kind that is here, `service-intentions`: the intentions of a destination as a whole.
+//! Handlers for `service-intentions` config entries, the only supported kind. An entry holds all intentions of one
+//! destination.
 
 use axum::response::Response;
 use carrack_authority::{Command, Rejection, State, WatchKey, id::Revision, intention::Party};
@@ -34,7 +35,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let destination = call.destination()?;
     let read = |view: &View| {
-        // The name is not repeated: people paste secrets where names belong.
+        // The error does not echo the name, because users paste secrets where names belong.
         let text = format!("Config entry not found for \"{SERVICE_INTENTIONS}\": this destination has no intentions");
         config_entry(view.state(), destination).ok_or(HttpError::NotFound(text))
     };
@@ -48,12 +49,12 @@ pub(crate) async fn apply(call: Call) -> Result<Response, HttpError> {
         entry.namespace = call.namespace()?.to_string();
     }
     let mut rows = entry.verify().map_err(bad)?;
-    // There is at least one.
+    // A valid entry has at least one intention.
     let destination = rows.first().map_or(Party::Any, |row| row.destination.clone());
     let expected = compared(&call)?;
     refuse_foreign_index(call.committed_view().await?.state(), expected)?;
     let (view, destination) = writable(&call, &destination).await?;
-    // An entry that would stay as it is, the state machine takes without a look at its index.
+    // Compare the index here, because the state machine accepts an unchanged entry without checking its index.
     if expected.is_some_and(|expected| expected != view.state().destination_revision(&destination)) {
         return Ok(call.json(&false)?.into_response());
     }
@@ -69,17 +70,17 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     refuse_foreign_index(call.committed_view().await?.state(), expected)?;
     let (_, destination) = writable(&call, call.destination()?).await?;
     let is_written = written(&call, Command::DeleteServiceIntentions { expected, destination }, expected).await?;
-    // Consul's: only who compares is told whether it was.
+    // As in Consul, only a check-and-set request gets a boolean result.
     let answer = if expected.is_some() { json!(is_written) } else { json!({}) };
     Ok(call.json(&answer)?.into_response())
 }
 
-/// The index with which the destination is compared: 0 is that of one that is not there.
+/// Returns the index from `?cas=` (check-and-set). Zero means that the entry must not exist.
 fn compared(call: &Call) -> Result<Option<Revision>, HttpError> {
     Ok(call.parameters.number("cas")?.map(Revision))
 }
 
-/// Whether it was written: not if it was compared, and was another one.
+/// Proposes a write. Returns `false` if the check-and-set index did not match.
 async fn written(call: &Call, command: Command, expected: Option<Revision>) -> Result<bool, HttpError> {
     match call.propose(command).await {
         Ok(_) => Ok(true),
@@ -88,11 +89,11 @@ async fn written(call: &Call, command: Command, expected: Option<Revision>) -> R
     }
 }
 
-/// A secondary shows indexes of its own log, and what is written is compared in the primary's: equal numbers would be chance.
+/// Rejects check-and-set in a secondary datacenter. Reads there return indexes from the secondary's log, but the write
+/// is compared with the primary's log, so the indexes would match only by chance.
 fn refuse_foreign_index(state: &State, expected: Option<Revision>) -> Result<(), HttpError> {
     let (Some(index), Some(primary)) = (expected, state.primary()) else { return Ok(()) };
     Err(HttpError::BadRequest(format!(
-        "cas={index} cannot be compared: intentions are written in the primary datacenter `{primary}`, whose indexes are others than \
-         those that are read here; read the entry and write it with `?dc={primary}`, or leave cas out"
+        "cannot use cas={index} in a secondary datacenter: intentions are written in the primary datacenter `{primary}`, which has different indexes; read and write the entry with `?dc={primary}`, or omit cas"
     )))
 }

@@ -1,4 +1,4 @@
-//! Intentions as Consul's JSON has them: each by itself, and those of a destination as a config entry.
+//! Consul's JSON formats for intentions: a single intention, and a config entry with all intentions of a destination.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -9,10 +9,10 @@ use carrack_authority::{
 };
 use serde::Serialize;
 
-/// The kind of the config entries that are here.
+/// The only supported config entry kind.
 pub(crate) const SERVICE_INTENTIONS: &str = "service-intentions";
 
-/// An intention.
+/// The JSON representation of an intention.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct IntentionEntry {
@@ -43,7 +43,6 @@ pub(crate) struct IntentionEntry {
 }
 
 impl IntentionEntry {
-    /// An intention as clients read it.
     pub(crate) fn of(intention: &Intention) -> Self {
         let source = SourceDraft::of_row(intention);
         Self {
@@ -67,13 +66,14 @@ impl IntentionEntry {
     }
 }
 
-/// The intentions of a destination as its config entry, under the name that it has there; `None`: it has none.
+/// Builds the config entry with a destination's intentions, using the stored spelling of its name. Returns `None` if
+/// the destination has no intentions.
 pub(crate) fn config_entry(state: &State, destination: &Party) -> Option<EntryDraft> {
     let mut rows = state.intentions().of_entry(destination);
     let destination = &state.intentions().name_of(destination);
     let order: BTreeMap<&Party, usize> = state.source_order(destination).iter().zip(0..).collect();
     if !order.is_empty() {
-        // Those that were added one by one come last.
+        // Intentions that were added individually sort last among those of equal precedence.
         rows.sort_by_key(|row| (Reverse(row.precedence()), order.get(&row.source).copied().unwrap_or(order.len())));
     }
     let first = rows.first()?;
@@ -90,7 +90,8 @@ pub(crate) fn config_entry(state: &State, destination: &Party) -> Option<EntryDr
     })
 }
 
-/// The `Meta` of a destination's config entry: it stands in each row that has none of its own.
+/// Returns the `Meta` of a destination's config entry. It is stored in every intention that has no legacy `Meta` of its
+/// own.
 pub(crate) fn entry_meta(state: &State, destination: &Party) -> BTreeMap<String, String> {
     let mut rows = state.intentions().of_destination(destination).filter(|row| row.legacy_id.is_none());
     rows.next().map(|row| row.meta.clone()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Both ends of an intention, as queries and paths name them.
+//! Parses the source and destination of an intention from query parameters and paths.
 
 use carrack_authority::{
     intention::{Party, party_of_path, source_of_path},
@@ -7,12 +7,12 @@ use carrack_authority::{
 
 use crate::http::error::HttpError;
 
-/// A name in a query, which is repeated only if it can be one.
+/// Parses a destination name. The error echoes the text only if it could be a name.
 pub(crate) fn party(what: &str, text: &str, namespace: &Name) -> Result<Party, HttpError> {
     party_of_path(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
 }
 
-/// The same of a source.
+/// Like [`party`], but parses a source name.
 pub(crate) fn source(what: &str, text: &str, namespace: &Name) -> Result<Party, HttpError> {
     source_of_path(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
 }

@@ -1,5 +1,5 @@
-//! Intentions are read: listed, matched, checked, explained. A blocking query waits for the destinations that it names and for `*`, and
-//! for no other.
+//! Handlers that list, match, check and explain intentions. A blocking query on specific destinations wakes up only for
+//! changes to those destinations or to `*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,9 +31,9 @@ use crate::http::{
     },
 };
 
-/// The most names of one match: each is waited for by itself.
+/// Maximum number of names in one match request. Each name needs its own watcher.
 const MATCHED_NAMES_MAX: usize = 32;
-/// The most headers of a request that is explained.
+/// Maximum number of `header` parameters in an explain request.
 const HEADERS_MAX: usize = 32;
 
 /// `GET /v1/connect/intentions`
@@ -68,7 +68,7 @@ pub(crate) async fn matching(call: Call) -> Result<Response, HttpError> {
         return Err(bad("required query parameter 'name' not set"));
     }
     if names.len() > MATCHED_NAMES_MAX {
-        let text = format!("{} names are asked for, at most {MATCHED_NAMES_MAX} are answered at once", names.len());
+        let text = format!("the request has {} names, but at most {MATCHED_NAMES_MAX} can be matched at once", names.len());
         return Err(HttpError::BadRequest(text));
     }
     let namespace = call.namespace()?;
@@ -78,7 +78,7 @@ pub(crate) async fn matching(call: Call) -> Result<Response, HttpError> {
     });
     let parties: Vec<Party> = parties.collect::<Result<_, _>>()?;
     let keys: BTreeSet<WatchKey> = match is_by_source {
-        // Which destinations a source has, any write may change.
+        // Any intention write can change the set of destinations of a source, so watch the whole table.
         true => BTreeSet::from([WatchKey::Intentions]),
         false => parties.iter().map(WatchKey::entry_of).chain([WatchKey::IntentionsOfAny]).collect(),
     };
@@ -97,7 +97,8 @@ fn matching_one(view: &View, is_by_source: bool, party: &Party) -> Vec<Intention
         party if is_by_source => {
             let mut rows = match Source::of_party(party) {
                 Some(source) => intentions.matching_source(&source),
-                // Of a wildcard, as of a destination: those that are written for it.
+                // For a wildcard source, as for a wildcard destination, return only the intentions written for that
+                // wildcard.
                 None => intentions.all().filter(|row| row.source == *party).collect(),
             };
             rows.sort_by(|one, other| one.order().cmp(&other.order()));
@@ -120,7 +121,7 @@ pub(crate) async fn check(call: Call) -> Result<Response, HttpError> {
         return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Given::new(kind))));
     }
     let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
-    let source = Source::of_party(&party).ok_or_else(|| bad("source stands for several services: name one"))?;
+    let source = Source::of_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
     let view = call.view().await?;
     view.caller.expect(Need::ServiceRead(&destination), view.state())?;
     let rows: Vec<_> = view.state().intentions().about(&source, &destination).collect();
@@ -131,31 +132,33 @@ pub(crate) async fn check(call: Call) -> Result<Response, HttpError> {
     Ok(answer.into_response())
 }
 
-/// Why `authorize` denies this source whatever the intentions say: its trust domain has no trusted root.
+/// Returns a denial reason if the source's trust domain has no trusted root. `authorize` denies such a source
+/// regardless of intentions.
 fn untrusted_source(call: &Call, state: &State, source: &Party) -> Option<String> {
     let (id, ours) = (source.full_id()?, &call.edge.context.identity.trust_domain);
     (id.trust_domain() != ours && roots_of_partner(state, id.trust_domain()).is_empty())
         .then(|| not_federated(&id, ours))
 }
 
-/// How a decision came about.
+/// The explanation of an authorization decision.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Explained {
     allowed: bool,
-    /// In Consul's words.
+    /// The reason, in Consul's wording.
     reason: String,
-    /// What of an intention that is about requests decided; empty where the reason says all.
+    /// The part of an L7 intention that decided. Empty if `reason` is sufficient.
     detail: String,
-    /// The intention that decided; `null`: none is about source and destination.
+    /// The deciding intention, or `null` if no intention matches the source and destination.
     intention: Option<IntentionEntry>,
-    /// The other intentions about both, in the order of precedence.
+    /// The other matching intentions, in order of precedence.
     beaten: Vec<IntentionEntry>,
-    /// What holds where no intention decides: `allow` or `deny`.
+    /// The action that applies if no intention decides: `allow` or `deny`.
     default: &'static str,
-    /// Where that comes from: `default_intention_policy`, `acl`, or `full_id` for a source that no default policy admits.
+    /// The origin of the default: `default_intention_policy`, `acl`, or `full_id` for a source that no default policy
+    /// allows.
     default_from: &'static str,
-    /// Another source for which there are intentions, whose name differs in letter case alone.
+    /// Another source that has intentions and whose name differs only in letter case.
     #[serde(skip_serializing_if = "Option::is_none")]
     similar_source: Option<String>,
 }
@@ -189,7 +192,7 @@ impl Explained {
 /// `GET /v1/carrack/intention/explain`
 pub(crate) async fn explain(call: Call) -> Result<Response, HttpError> {
     let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
-    let source = Source::of_party(&party).ok_or_else(|| bad("source stands for several services: name one"))?;
+    let source = Source::of_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
     let request = request(&call)?;
     let bundles = matches!(source, Source::FullId(_)).then_some(WatchKey::FederatedBundles);
     let keys: Vec<WatchKey> = WatchKey::intentions_matching(&destination).into_iter().chain(bundles).collect();
@@ -207,7 +210,8 @@ pub(crate) async fn explain(call: Call) -> Result<Response, HttpError> {
     Ok(answer.into_response())
 }
 
-/// A source with intentions about this destination whose name differs from the asked one in letter case alone: sources are told apart by it.
+/// Returns a source that has an intention for this destination and whose name differs from `source` only in letter
+/// case. Source names are case-sensitive.
 fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<String> {
     let sources = state.intentions().matching_destination(destination).filter_map(|row| match &row.source {
         Party::Service(name) => Some(name.as_str()),
@@ -217,7 +221,8 @@ fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<S
     similar.next().map(str::to_owned)
 }
 
-/// The request of `path`, `method` and each `header`; none without a path.
+/// Builds the HTTP request to evaluate from the `path`, `method` and `header` parameters. Returns `None` if there is no
+/// `path`.
 fn request(call: &Call) -> Result<Option<Request>, HttpError> {
     let headers: Vec<&str> = call.parameters.texts("header").collect();
     let Some(path) = call.parameters.text("path") else {
@@ -225,17 +230,17 @@ fn request(call: &Call) -> Result<Option<Request>, HttpError> {
         return if is_alone {
             Ok(None)
         } else {
-            Err(bad("`method` and `header` are of a request, which needs a `path`"))
+            Err(bad("`method` and `header` describe a request, which also needs a `path`"))
         };
     };
     if headers.len() > HEADERS_MAX {
-        return Err(HttpError::BadRequest(format!("{} headers, at most {HEADERS_MAX} are looked at", headers.len())));
+        return Err(HttpError::BadRequest(format!("the request has {} `header` parameters, but at most {HEADERS_MAX} are allowed", headers.len())));
     }
     // The name of a pseudo-header, such as `:authority`, starts with a colon.
     let separator = |header: &str| header.match_indices(':').map(|(index, _)| index).find(|index| *index > 0);
     let pairs = headers.iter().map(|header| separator(header).map(|index| (&header[..index], &header[index + 1..])));
     let pairs: Option<Vec<(&str, &str)>> = pairs.collect();
-    let pairs = pairs.ok_or_else(|| bad("a `header` is written as `Name: value`"))?;
+    let pairs = pairs.ok_or_else(|| bad("a `header` parameter must have the form `Name: value`"))?;
     let method = call.parameters.text("method").unwrap_or("GET");
     Ok(Some(Request::new(method, path, pairs, VerifiedClaims::new())))
 }
@@ -245,7 +250,7 @@ pub(crate) async fn read_exact(call: Call) -> Result<Response, HttpError> {
     let (source, destination) = pair(&call)?;
     let read = |view: &View| {
         let found = view.state().intentions().between(&destination, &source);
-        // Who may see neither end is not told whether there is one.
+        // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         expect_either_end(view, &source, &destination)?;
         found.map(|row| IntentionEntry::of(row)).ok_or(HttpError::IntentionNotFound)
     };
@@ -257,7 +262,7 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let id = id(&call)?;
     let found = |view: &View| {
         let row = view.state().intentions().of_legacy_id(id).cloned();
-        // Who may see neither end is not told whether there is one.
+        // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         let row = row.filter(|row| expect_either_end(view, &row.source, &row.destination).is_ok());
         let is_covered = |end: &Party| call.parameters.covers_namespace(end.namespace());
         let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
@@ -267,20 +272,20 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     call.read(WatchKey::entry_of(&destination), |view| Ok(IntentionEntry::of(&*found(view)?))).await
 }
 
-/// Consul's: the right to read either end is enough.
+/// Requires `intention:read` on either the source or the destination, as Consul does.
 fn expect_either_end(view: &View, source: &Party, destination: &Party) -> Result<(), HttpError> {
     let of_source = view.caller.expect(Need::IntentionRead(source), view.state());
     of_source.or_else(|_| view.caller.expect(Need::IntentionRead(destination), view.state()))
 }
 
-/// The source and the destination that the query names.
+/// Parses the `source` and `destination` query parameters.
 pub(crate) fn pair(call: &Call) -> Result<(Party, Party), HttpError> {
     let namespace = call.namespace()?;
     let read = |name: &'static str| party(name, required(call, name)?, &namespace);
     Ok((source("source", required(call, "source")?, &namespace)?, read("destination")?))
 }
 
-/// The id that the path names.
+/// Parses the intention ID in the path.
 pub(crate) fn id(call: &Call) -> Result<Uuid, HttpError> {
     parse_uuid(call.text()).ok_or_else(|| not_uuid("intention's ID"))
 }
@@ -290,10 +295,10 @@ fn required<'a>(call: &'a Call, name: &str) -> Result<&'a str, HttpError> {
     text.ok_or_else(|| HttpError::BadRequest(format!("required query parameter '{name}' not set")))
 }
 
-/// One source, of which is asked what it reaches: no wildcard.
+/// Parses a source that must not be a wildcard.
 fn single_source(what: &str, text: &str, namespace: &Name) -> Result<Party, HttpError> {
     let party = source(what, text, namespace)?;
-    // Consul's words for a wildcard.
+    // Parsing a wildcard as a service name produces Consul's error message.
     if party.is_wildcard() { service(what, text, namespace).map(Party::Service) } else { Ok(party) }
 }
 

@@ -1,4 +1,5 @@
-//! Intentions in request bodies. No error repeats a value: it may be a secret that was pasted where it does not belong.
+//! Parses intentions and config entries from request bodies. Errors never echo a value, because it could be a secret
+//! that was pasted by mistake.
 
 use std::collections::BTreeMap;
 
@@ -20,21 +21,20 @@ use crate::http::{
     request::{parameters::parse_uuid, uuids::not_uuid},
 };
 
-/// The longest name of a field or kind that an error repeats.
+/// Maximum length of a field or kind name that an error echoes.
 const REPEATED_CHARACTERS_MAX: usize = 64;
 
-/// An intention as a client writes it.
+/// An intention as submitted by a client, before validation.
 #[derive(Debug)]
 pub(crate) struct IntentionDraft {
-    /// The id that Consul's deprecated API gives.
+    /// The ID that Consul's deprecated ID-based API assigns.
     pub(crate) id: Option<Uuid>,
-    /// Who is reached.
+    /// The destination service.
     pub(crate) destination: Option<String>,
-    /// In which namespace.
     pub(crate) destination_namespace: Option<String>,
-    /// Who reaches, what holds, what it is for.
+    /// The source, the action or L7 permissions, and the description.
     pub(crate) row: SourceDraft,
-    /// Whatever its writer wants to find again.
+    /// Arbitrary client-defined metadata.
     pub(crate) meta: BTreeMap<String, String>,
 }
 
@@ -73,7 +73,7 @@ impl IntentionDraft {
         Ok(Self { id, destination, destination_namespace, row, meta: meta.unwrap_or_default() })
     }
 
-    /// The row, in the bounds and forms that rows have.
+    /// Validates the draft against the limits and formats of an intention, and returns the intention.
     pub(crate) fn verify(&self, destination: &str, meta: &BTreeMap<String, String>) -> Result<Intention, HttpError> {
         self.row.verify_for(destination, None, meta).map_err(bad)
     }
@@ -83,14 +83,14 @@ fn permission(value: Value) -> Result<PermissionDraft, HttpError> {
     typed("a permission of the intention", lenient(value))
 }
 
-/// Reads a config entry. Kinds that are not here are named.
+/// Parses a config entry. The error for an unsupported kind names that kind.
 pub(crate) fn entry(body: &[u8]) -> Result<EntryDraft, HttpError> {
     const WHAT: &str = "the config entry";
-    // An object, with each field once.
+    // This also checks that the body is an object without duplicate fields.
     let kind = Fields::of_body(WHAT, body)?.some_text("Kind")?;
     if let Some(kind) = kind.as_deref().filter(|kind| *kind != SERVICE_INTENTIONS) {
         return Err(HttpError::NotImplemented(format!(
-            "config entries of the kind `{}` are not here; those of `{SERVICE_INTENTIONS}` are",
+            "config entries of the kind `{}` are not supported; only `{SERVICE_INTENTIONS}` is",
             Given::new(kind)
         )));
     }
@@ -98,11 +98,11 @@ pub(crate) fn entry(body: &[u8]) -> Result<EntryDraft, HttpError> {
     let draft = typed(WHAT, lenient(value))?;
     match kind {
         Some(_) => Ok(draft),
-        None => Err(HttpError::BadBody(format!("Kind is required: it is `{SERVICE_INTENTIONS}`"))),
+        None => Err(HttpError::BadBody(format!("Kind is required: set it to `{SERVICE_INTENTIONS}`"))),
     }
 }
 
-/// The names of the fields within intentions and config entries, as Consul writes them.
+/// The field names in intentions and config entries, in Consul's spelling.
 const FIELDS: [&str; 39] = [
     "Kind",
     "Name",
@@ -144,13 +144,15 @@ const FIELDS: [&str; 39] = [
     "Path",
     "Value",
 ];
-/// What Consul writes into the sources of its entries, and nobody else: entries that were read there are applied here.
+/// Fields that only Consul itself writes into an entry's sources. They are ignored, so that entries exported from
+/// Consul can be applied.
 const CONSULS_OWN: [&str; 2] = ["LegacyCreateTime", "LegacyUpdateTime"];
-/// The id of an intention that the deprecated API has made; Go's clients send an empty one where there is none.
+/// The field with the ID of an intention that the deprecated API created. Go clients send an empty string if there is
+/// none.
 const LEGACY_ID: &str = "LegacyID";
 
-/// Nested fields as leniently as outer ones: letter case and underscores do not matter, `null` is absent, and a value is read in the type of
-/// its field.
+/// Normalizes nested fields as leniently as top-level ones. Letter case and underscores in names are ignored, `null`
+/// counts as absent, and values are coerced to their field's type.
 fn lenient(value: Value) -> Value {
     let renamed = |name: String| {
         let plain = name.replace('_', "");
@@ -168,7 +170,8 @@ fn lenient(value: Value) -> Value {
                     continue;
                 }
                 let value = fitted(&known, if FREE.contains(&known.as_str()) { value } else { lenient(value) });
-                // The same field in two spellings is refused by its second one.
+                // If a field appears in two spellings, keep the second one as written, so that deserialization rejects
+                // it.
                 let name = if read.contains_key(&known) { name } else { known };
                 read.insert(name, value);
             }
@@ -182,7 +185,7 @@ fn typed<T: DeserializeOwned>(what: &str, value: Value) -> Result<T, HttpError> 
     serde_json::from_value(value).map_err(|error| HttpError::BadBody(format!("{what}: {}", without_values(&error))))
 }
 
-/// What serde says, without what it was given: names of fields are said, values are not.
+/// Formats a serde error so that it includes field names but no input values.
 fn without_values(error: &serde_json::Error) -> String {
     let text = error.to_string();
     if text.starts_with("unknown field") || text.starts_with("duplicate field") {
@@ -193,12 +196,12 @@ fn without_values(error: &serde_json::Error) -> String {
         return format!("{LEGACY_ID} is not a UUID");
     }
     match text.rsplit_once("expected ") {
-        Some((_, expected)) => format!("a value is of another type than its field's, which is {expected}"),
-        None => "it is not in its form".into(),
+        Some((_, expected)) => format!("a value has the wrong type for its field; expected {expected}"),
+        None => "the format is invalid".into(),
     }
 }
 
-/// What is no intention, in Consul's words.
+/// Converts an intention validation error, which uses Consul's wording, to a 400 response.
 pub(crate) fn bad(error: BadIntention) -> HttpError {
     HttpError::BadRequest(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Who talks to whom, and what decides on it today.
+//! Reports the observed traffic between services, and how the current intentions would decide it.
 
 use std::sync::Arc;
 
@@ -17,25 +17,25 @@ use crate::http::{
     request::context::{Call, View},
 };
 
-/// One client and one service.
+/// The observed traffic from one client to one service.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Edge {
-    /// The client's name if it is one of our services, otherwise its full SPIFFE ID.
+    /// The client's service name if it is in the local trust domain, otherwise its full SPIFFE ID.
     source: String,
     destination: String,
     #[serde(rename = "SourceID")]
     source_id: String,
     allowed: u64,
     denied: u64,
-    /// The last decision.
+    /// Whether the most recent decision allowed the traffic.
     last_allowed: bool,
     last_decider: String,
     first_seen: String,
     last_seen: String,
-    /// What would be decided now, without a look at a request.
+    /// Whether the current intentions would allow a connection, without evaluating any HTTP request.
     allowed_now: bool,
-    /// Whether no intention is about both.
+    /// Whether the default policy decides, because no intention matches this source and destination.
     by_default: bool,
 }
 
@@ -43,7 +43,7 @@ impl Edge {
     fn of(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> Self {
         let seen = &flow.seen;
         let client = ClientId::new(seen.source.clone(), ours);
-        // No intention can admit a client whose trust domain has no trusted root.
+        // No intention can allow a client whose trust domain has no trusted root.
         let is_trusted =
             matches!(client, ClientId::Local(_)) || !roots_of_partner(state, &seen.source.trust_domain).is_empty();
         let source = client.source().filter(|_| is_trusted);
@@ -69,7 +69,7 @@ impl Edge {
     }
 }
 
-/// The fields of a row, by which `?filter=` chooses.
+/// The row fields that `?filter=` can select on.
 pub(crate) const ROWS: &[&str] = &[
     "Source",
     "Destination",
@@ -88,7 +88,7 @@ pub(crate) const ROWS: &[&str] = &[
 pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let (default, ours) = (call.edge.context.default_policy, &call.edge.context.identity.trust_domain);
     let read = |view: &View| {
-        // Traffic of a deleted namespace must not turn into suggested intentions.
+        // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
         let all = view.state().flows().all().filter(|flow| {
             flow.seen.namespaces(ours).all(|name| view.state().has_namespace(name))
                 && flow.seen.namespaces(ours).any(|name| call.parameters.covers_namespace(name))

@@ -1,22 +1,23 @@
-//! Values within intentions and config entries in the type of their field, where a client has written another that says the same: Consul
-//! reads them so (mapstructure's `WeaklyTypedInput`). What says something else stays as it is, and is refused by the field's type.
+//! Coerces values in intentions and config entries to their field's type when the client sent an equivalent value of
+//! another type, as Consul does (mapstructure's `WeaklyTypedInput`). Other values are left unchanged and fail
+//! deserialization.
 
 use serde_json::{Map, Value};
 
-/// The fields that are true or false.
+/// Boolean fields.
 const TRUTHS: [&str; 3] = ["Present", "Invert", "IgnoreCase"];
-/// The fields that are numbers.
+/// Numeric fields.
 const NUMBERS: [&str; 4] = ["Precedence", "CreateIndex", "ModifyIndex", "Hash"];
-/// The fields that are lists of objects.
+/// Fields that hold a list of objects.
 const LISTS: [&str; 5] = ["Sources", "Permissions", "Header", "Providers", "VerifyClaims"];
-/// The fields that are lists of texts.
+/// Fields that hold a list of strings.
 const TEXT_LISTS: [&str; 2] = ["Methods", "Path"];
-/// The fields that are one object.
+/// Fields that hold a single object.
 const OBJECTS: [&str; 2] = ["HTTP", "JWT"];
-/// Fields whose own fields have the names that a client gives them, and are texts.
+/// Fields that hold a map of client-defined keys to strings.
 pub(crate) const FREE: [&str; 2] = ["Meta", "LegacyMeta"];
 
-/// The value of the field that is known by this name.
+/// Coerces `value` to the type of the field with the canonical name `field`.
 pub(crate) fn fitted(field: &str, value: Value) -> Value {
     let is_of = |names: &[&str]| names.contains(&field);
     match value {
@@ -32,7 +33,7 @@ pub(crate) fn fitted(field: &str, value: Value) -> Value {
     }
 }
 
-/// A value that is true or false, in the forms that Go reads.
+/// Coerces a value to a boolean, accepting the same spellings as Go.
 fn truth(value: Value) -> Value {
     match &value {
         Value::Number(number) => Value::Bool(number.as_f64() != Some(0.0)),
@@ -45,7 +46,7 @@ fn truth(value: Value) -> Value {
     }
 }
 
-/// A number or a truth as text; Go's decoder writes truths as digits.
+/// Coerces a number or boolean to a string. Go's decoder converts booleans to `1` and `0`.
 fn text(value: Value) -> Value {
     match value {
         Value::Number(number) => Value::String(number.to_string()),
@@ -54,7 +55,7 @@ fn text(value: Value) -> Value {
     }
 }
 
-/// An object of texts. HCL's blocks come as a list of objects.
+/// Coerces a value to a map of strings. HCL blocks arrive as a list of objects, which are merged.
 fn free(value: Value) -> Value {
     match value {
         Value::Object(fields) => {

@@ -1,4 +1,5 @@
-//! Intentions are written, each by itself. In a secondary the primary does it: its refusal here has the request passed on.
+//! Handlers that write individual intentions. In a secondary datacenter they return `Rejection::InSecondary`, which
+//! makes the dispatcher forward the request to the primary.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -23,7 +24,7 @@ use crate::http::{
     },
 };
 
-/// What a secondary cannot write.
+/// The object description in the error that a secondary datacenter returns for a write.
 const AN_INTENTION: &str = "an intention";
 
 #[derive(Serialize)]
@@ -35,17 +36,18 @@ struct Made {
 /// `PUT /v1/connect/intentions/exact`
 pub(crate) async fn put_exact(call: Call) -> Result<Response, HttpError> {
     let (source, destination) = pair(&call)?;
-    // Whose intention it is, the query says, whatever names the body has: as with Consul.
+    // As in Consul, the query selects the source and destination. Names in the body are ignored.
     let mut draft = IntentionDraft::read(&call.body)?;
     if !draft.meta.is_empty() {
-        let text = "Meta must not be specified: it is that of the destination's config entry (PUT /v1/config)";
+        let text = "Meta must not be specified: set it on the destination's config entry (PUT /v1/config)";
         return Err(HttpError::BadRequest(text.into()));
     }
     draft.row.of(&source);
     let verified = draft.verify(destination.as_str(), &draft.meta)?;
     let (view, destination) = writable(&call, &destination).await?;
     let former = view.state().intentions().exact(&destination, &source);
-    // One that Consul's deprecated API made is one like the others from now on.
+    // If Consul's deprecated API created the existing intention, it becomes a regular one and takes the config entry's
+    // `Meta`.
     let meta = former.filter(|former| former.legacy_id.is_none()).map(|former| former.meta.clone());
     let meta = meta.unwrap_or_else(|| entry_meta(view.state(), &destination));
     let expected = former.map_or_else(Revision::default, |former| former.modified);
@@ -108,8 +110,10 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     call.yes()
 }
 
-/// The committed state, and the name that this destination has there, if the caller may write its intentions and this is where they are
-/// written. It may be there in another letter case: the right to its intentions has none.
+/// Checks that the caller may write this destination's intentions and that this is the primary datacenter. Returns the
+/// committed state and the destination's stored name.
+///
+/// The stored name may differ in letter case, which is safe because the permission check is case-insensitive.
 pub(crate) async fn writable(call: &Call, destination: &Party) -> Result<(View, Party), HttpError> {
     let view = call.committed_view().await?;
     view.caller.expect(Need::IntentionWrite(destination), view.state())?;
@@ -122,7 +126,7 @@ pub(crate) async fn writable(call: &Call, destination: &Party) -> Result<(View, 
 pub(crate) fn of_namespace(error: HttpError) -> HttpError {
     match error {
         HttpError::Rejected(Rejection::NotFound { what }) => {
-            HttpError::BadRequest(format!("{what} not found: `carrack namespace create` makes one"))
+            HttpError::BadRequest(format!("{what} not found: create it with `carrack namespace create`"))
         }
         error => error,
     }
@@ -133,7 +137,7 @@ async fn put(call: &Call, expected: Revision, intention: Intention) -> Result<()
     put.map(drop).map_err(of_namespace)
 }
 
-/// One that Consul's deprecated API made, with a `Meta` of its own.
+/// Validates an intention from Consul's deprecated API. Such an intention has its own `Meta`.
 fn verified_with_meta(draft: &mut IntentionDraft, former: Option<&Intention>) -> Result<Intention, HttpError> {
     draft.row.legacy_meta = std::mem::take(&mut draft.meta);
     if let Some(former) = former {
@@ -146,11 +150,11 @@ fn verified_with_meta(draft: &mut IntentionDraft, former: Option<&Intention>) ->
 fn expect_of_id<'a>(call: &Call, view: &'a View, id: uuid::Uuid) -> Result<&'a Intention, HttpError> {
     let found = view.state().intentions().of_legacy_id(id);
     let found = found.filter(|found| call.parameters.covers_namespace(found.destination.namespace()));
-    // Who may not write it is not told whether there is one.
+    // Do not reveal whether the intention exists to a caller that cannot write it.
     let found =
         found.filter(|found| view.caller.expect(Need::IntentionWrite(&found.destination), view.state()).is_ok());
-    // The id is not repeated: people paste secrets where ids belong.
-    let text = "Cannot modify non-existent intention: none has this ID";
+    // The error does not echo the ID, because users paste secrets where IDs belong.
+    let text = "Cannot modify non-existent intention: no intention has this ID";
     found.map(|found| &**found).ok_or_else(|| HttpError::NotFound(text.into()))
 }
 
@@ -168,14 +172,15 @@ fn duplicate(source: &Party, destination: &Party) -> HttpError {
 }
 
 impl IntentionDraft {
-    /// Names that are there already never change; a body may repeat them.
+    /// Checks that the body does not change the source or destination of an existing intention. The body may repeat or
+    /// omit them.
     fn check_same(&self, source: &Party, destination: &Party) -> Result<(), HttpError> {
         let (to, in_which) = (self.destination.as_deref(), self.destination_namespace.as_deref());
         check_same("SourceName", &self.row.name, &self.row.namespace, source)?;
         check_same("DestinationName", to.unwrap_or_default(), in_which.unwrap_or_default(), destination)
     }
 
-    /// Its destination is of this namespace where it names no other.
+    /// Qualifies the destination with `namespace`, unless the draft already names a namespace.
     fn lie_in(&mut self, namespace: &Name) {
         let namespace = self.destination_namespace.as_deref().unwrap_or(namespace.as_str());
         if let Some(name) = self.destination.as_mut().filter(|name| !name.contains('/')) {
@@ -195,6 +200,6 @@ fn check_same(field: &str, text: &str, namespace: &str, known: &Party) -> Result
         return Ok(());
     }
     Err(HttpError::BadRequest(format!(
-        "cannot modify {field} for an intention once it exists: it is `{known}`; make another intention, and delete this one"
+        "cannot modify {field} for an intention once it exists (the current value is `{known}`); create a new intention and delete this one"
     )))
 }

@@ -1,4 +1,5 @@
-//! An agent joins by its platform's word: where a binding rule lets it be a node, it gets the one-time token that an operator would have made.
+//! Lets an agent join with a platform credential. If a binding rule grants the agent a node identity, it receives the
+//! same one-time join token that an operator would otherwise create.
 
 use std::time::Duration;
 
@@ -15,19 +16,19 @@ use super::{
     verifier::{Platform, Proof},
 };
 
-/// How long the agent has to join.
+/// TTL of the one-time join token.
 const JOINED_WITHIN: Duration = Duration::from_secs(600);
 
 /// `POST /v1/carrack/agent-login`
 pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the login", &call.body)?;
+    let mut fields = Fields::of_body("the login request", &call.body)?;
     let shown = Shown::take(&mut fields)?;
     fields.finish()?;
     let (name, bearer) = (named_method(shown.method.as_deref())?, shown.token()?);
     let view = call.committed_view().await?;
     let method = method_of(view.state(), &name)?;
     let proof = Platform::of(method)?.prove(&call, method, &bearer).await?;
-    // The platform may have taken its time: what was changed meanwhile counts.
+    // The call to the platform can be slow, so read the state again to pick up changes made in the meantime.
     let view = call.committed_view().await?;
     let method = method_of(view.state(), &name)?;
     let granted = tried(&call, &view, method, &proof.fields).into_iter().filter_map(|tried| tried.granted);
@@ -41,7 +42,7 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
     nodes.dedup();
     match nodes.as_slice() {
         [node] => {
-            log::info!(method = name.as_str(), node = node.as_str(), "an agent may join by its platform's word");
+            log::info!(method = name.as_str(), node = node.as_str(), "authorized an agent to join with its platform credential");
             agent_token(&call, node.clone(), JOINED_WITHIN).await
         }
         [] => Err(HttpError::PermissionDenied(format!(
@@ -49,12 +50,13 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
             node_rule_advice(&name, &proof)
         ))),
         [one, other, ..] => Err(HttpError::PermissionDenied(format!(
-            "the binding rules of the auth method `{name}` let this token be the nodes {one} and {other}, and an agent is one: delete a rule"
+            "the binding rules of the auth method `{name}` grant this token two node names, {one} and {other}, but an agent can have only one; delete one of the rules"
         ))),
     }
 }
 
-/// Recommends a rule that gives each agent its own name. An agent that joins under a name in use displaces the agent that has it.
+/// Recommends a binding rule that gives each agent a unique name. An agent that joins under a name that is in use
+/// displaces the existing agent.
 fn node_rule_advice(method: &Name, proof: &Proof) -> String {
     let create = format!("carrack acl binding-rule create --method {method}");
     let Some(account) = &proof.account else {

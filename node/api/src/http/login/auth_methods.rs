@@ -1,4 +1,4 @@
-//! Auth methods: made, read, changed, deleted, as Consul's clients do it.
+//! Consul-compatible handlers that create, read, update and delete auth methods.
 
 use std::time::Duration;
 
@@ -25,13 +25,13 @@ use crate::http::{
     request::context::{Call, View},
 };
 
-/// The type whose tokens are verified by public keys.
+/// The auth method type that verifies tokens with public keys.
 const JWT: &str = "jwt";
-/// The bounds of `MaxTokenTTL`: Consul's for tokens that end.
+/// The allowed range of `MaxTokenTTL`, which is Consul's range for token expiration.
 const TTL_MIN: Duration = Duration::from_secs(60);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// An auth method as Consul's JSON has it.
+/// An auth method in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct MethodEntry {
@@ -47,12 +47,12 @@ struct MethodEntry {
     token_locality: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     namespace_rules: Vec<NamespaceRuleEntry>,
-    /// Lists leave it out.
+    /// Omitted in list responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     config: Option<Value>,
     create_index: u64,
     modify_index: u64,
-    /// What is in the way of logins, if the method was written all the same.
+    /// Problems that affect logins but did not prevent the auth method from being saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
@@ -96,22 +96,22 @@ impl NamespaceRuleEntry {
     }
 }
 
-/// The rules of a method about namespaces, as a client asks for them.
+/// Parses an auth method's `NamespaceRules` from a request.
 fn namespace_rules(list: Vec<Value>) -> Result<Vec<NamespaceRule>, HttpError> {
     if list.len() > NAMESPACE_RULES_MAX {
-        return Err(bad(format!("it has more than {NAMESPACE_RULES_MAX} NamespaceRules")));
+        return Err(bad(format!("there are more than {NAMESPACE_RULES_MAX} NamespaceRules")));
     }
     let read = |rule| {
-        let mut fields = Fields::of_value("a rule of NamespaceRules", rule)?;
+        let mut fields = Fields::of_value("a rule in NamespaceRules", rule)?;
         let (selector, namespace) = (fields.text("Selector")?, fields.some_text("BindNamespace")?);
         fields.finish()?;
-        let namespace = namespace.ok_or_else(|| bad("a rule of NamespaceRules lacks its BindNamespace".into()))?;
+        let namespace = namespace.ok_or_else(|| bad("a rule in NamespaceRules lacks its BindNamespace".into()))?;
         Ok(NamespaceRule { selector: selector.unwrap_or_default().trim().into(), namespace })
     };
     list.into_iter().map(read).collect()
 }
 
-/// Refuses rules that ask for what no login says.
+/// Rejects namespace rules that refer to variables that the auth method does not provide.
 fn check_namespace_rules(method: &AuthMethod) -> Result<(), HttpError> {
     let platform = Platform::of(method)?;
     method.namespace_rules.iter().try_for_each(|rule| {
@@ -120,10 +120,10 @@ fn check_namespace_rules(method: &AuthMethod) -> Result<(), HttpError> {
     })
 }
 
-/// The settings of a method, as they were written.
+/// Parses an auth method's stored `Config`.
 pub(crate) fn read_config(method: &AuthMethod) -> Result<Value, HttpError> {
     let config = serde_json::from_str(&method.config);
-    config.map_err(|error| HttpError::Internal(format!("the settings of auth method `{}`: {error}", method.name)))
+    config.map_err(|error| HttpError::Internal(format!("cannot parse the stored Config of auth method `{}`: {error}", method.name)))
 }
 
 /// `GET /v1/acl/auth-methods`
@@ -144,7 +144,7 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     Ok(not_kept(call.read(WatchKey::Policies, read).await?))
 }
 
-/// `PUT /v1/acl/auth-method`: makes it, or changes the one of this name.
+/// `PUT /v1/acl/auth-method`: creates the auth method, or updates the existing one with the same name.
 pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
     let draft = MethodDraft::read(&call.body, None)?;
     write(&call, draft).await
@@ -164,14 +164,14 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
 /// `DELETE /v1/acl/auth-method/<name>`
 pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
-    // Before the level is raised there is none.
+    // No auth method can exist until the feature level supports logins.
     if call.committed_view().await?.state().supports(LOGINS) {
         call.propose(Command::DeleteAuthMethod { name }).await?;
     }
     call.yes()
 }
 
-/// The answer may hold the token of a reviewer: no cache on the way keeps it.
+/// Sets `Cache-Control: no-store`, because the response can contain a Kubernetes reviewer token.
 fn not_kept(mut response: Response) -> Response {
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
@@ -192,10 +192,10 @@ async fn write(call: &Call, draft: MethodDraft) -> Result<Response, HttpError> {
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let written = applied.state.logins().method(&name);
     let written =
-        written.ok_or_else(|| HttpError::OutcomeUnknown("it was deleted meanwhile, or is late here".into()))?;
+        written.ok_or_else(|| HttpError::OutcomeUnknown("the auth method was deleted concurrently, or this server has not applied the write yet".into()))?;
     let mut warnings =
         if written.kind == KUBERNETES { kubernetes::warnings(call, &applied.state, written)? } else { Vec::new() };
-    // Last, because it may end with a manifest to apply.
+    // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
     let entry = MethodEntry { warning, ..MethodEntry::of(call, &view, written)? };
@@ -206,15 +206,15 @@ fn bad(text: String) -> HttpError {
     HttpError::BadRequest(format!("Invalid Auth Method: {text}"))
 }
 
-/// A method as a client asks for it.
+/// An auth method as submitted by a client.
 struct MethodDraft {
     method: AuthMethod,
-    /// The settings of one that asks Kubernetes; they are not in the method yet.
+    /// The settings of a `kubernetes` auth method. They have not been stored in `method` yet.
     kubernetes: Option<SettingsDraft>,
 }
 
 impl MethodDraft {
-    /// `of` is the name in the path.
+    /// Parses a request body. `of` is the auth method name in the path, if any.
     fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
         let mut fields = Fields::of_body("the auth method", body)?;
         let (name, kind) = (fields.some_text("Name")?, fields.some_text("Type")?);
@@ -248,13 +248,13 @@ impl MethodDraft {
         };
         if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
             let text =
-                "MaxTokenTTL must be from 1m to 24h; without it a login lasts as long as its workload renews its leaf";
+                "MaxTokenTTL must be from 1m to 24h; without it, a login stays valid for as long as the workload renews its certificate";
             return Err(bad(text.into()));
         }
         let kubernetes = match &*method.kind {
             KUBERNETES => Some(SettingsDraft::read(config)?),
             UNIX => {
-                Fields::of_value("the Config of an auth method of the type unix", config)?.finish().map(|()| None)?
+                Fields::of_value("the Config of an auth method of type unix", config)?.finish().map(|()| None)?
             }
             _ => JwtMethod::check(config).map(|()| None)?,
         };
@@ -271,7 +271,7 @@ fn name_of(given: Option<&str>, of: Option<&Name>) -> Result<Name, HttpError> {
         }
         (Some(name), _) => Ok(name),
         (None, Some(of)) => Ok(of.clone()),
-        (None, None) => Err(bad("it lacks its Name".into())),
+        (None, None) => Err(bad("Name is required".into())),
     }
 }
 
@@ -279,9 +279,9 @@ fn known_kind(kind: Option<String>) -> Result<String, HttpError> {
     match kind.as_deref() {
         Some(kind @ (JWT | KUBERNETES | UNIX)) => Ok(kind.into()),
         Some(kind @ ("oidc" | "aws-iam")) => Err(HttpError::NotImplemented(format!(
-            "auth methods of the Type `{kind}` are not offered here: `kubernetes` asks a cluster, and `jwt` verifies what platforms sign for their workloads, by their public keys"
+            "auth methods of Type `{kind}` are not supported; use `kubernetes` to verify tokens with a Kubernetes API server, or `jwt` to verify platform-signed tokens with public keys"
         ))),
-        Some(kind) => Err(bad(format!("the Type {} is not known; `kubernetes`, `jwt` and `unix` are", quoted(kind)))),
-        None => Err(bad("it lacks its Type: `kubernetes`, `jwt` or `unix`".into())),
+        Some(kind) => Err(bad(format!("unknown Type {}; expected `kubernetes`, `jwt` or `unix`", quoted(kind)))),
+        None => Err(bad("Type is required: set it to `kubernetes`, `jwt` or `unix`".into())),
     }
 }

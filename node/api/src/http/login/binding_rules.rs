@@ -1,4 +1,4 @@
-//! Binding rules: made, read, changed, deleted, as Consul's clients do it.
+//! Consul-compatible handlers that create, read, update and delete binding rules.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -25,15 +25,16 @@ use crate::http::{
     },
 };
 
-/// The names of what a rule can bind to.
+/// The supported `BindType` values.
 const KINDS: [(&str, BindKind); 4] =
     [("service", BindKind::Service), ("node", BindKind::Node), ("role", BindKind::Role), ("policy", BindKind::Policy)];
 
 const NAMESPACE: &str = "serviceaccount.namespace";
-/// Consul says nothing of it, and whoever may make a namespace there can be any service.
-const EVERY_NAMESPACE: &str = "it chooses service accounts of every namespace alike: whoever may make one in any of them gets what the rule gives, unless its Selector asks for serviceaccount.namespace";
+/// The warning for a Kubernetes binding rule that ignores the service account's namespace. Anyone who can create a
+/// Kubernetes namespace could then log in as any service. Consul does not warn about this.
+const EVERY_NAMESPACE: &str = "the rule matches service accounts in every Kubernetes namespace: anyone who can create a service account in any namespace can obtain what the rule grants, unless its Selector checks serviceaccount.namespace";
 
-/// A binding rule as Consul's JSON has it.
+/// A binding rule in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct RuleEntry {
@@ -46,7 +47,7 @@ struct RuleEntry {
     bind_name: String,
     create_index: u64,
     modify_index: u64,
-    /// What else the rule does than its writer may think.
+    /// A warning about effects of the rule that its author may not intend.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
@@ -104,7 +105,7 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let former = found(view.state(), id)?;
     if draft.method.as_ref().is_some_and(|method| *method != former.method) {
-        return Err(HttpError::BadRequest("Invalid Binding Rule: the AuthMethod field of a rule never changes".into()));
+        return Err(HttpError::BadRequest("Invalid Binding Rule: the AuthMethod field of an existing rule cannot be changed".into()));
     }
     let draft = RuleDraft { method: Some(former.method.clone()), ..draft };
     write(&call, former.modified, id, draft).await
@@ -113,7 +114,7 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
 /// `DELETE /v1/acl/binding-rule/<id>`
 pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    // Before the level is raised there is none.
+    // No binding rule can exist until the feature level supports logins.
     if call.committed_view().await?.state().supports(LOGINS) {
         call.propose(Command::DeleteBindingRule { id }).await?;
     }
@@ -140,21 +141,21 @@ async fn write(call: &Call, expected: Revision, id: Uuid, draft: RuleDraft) -> R
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let written = applied.state.logins().rule(&id);
     let written =
-        written.ok_or_else(|| HttpError::OutcomeUnknown("it was deleted meanwhile, or is late here".into()))?;
+        written.ok_or_else(|| HttpError::OutcomeUnknown("the binding rule was deleted concurrently, or this server has not applied the write yet".into()))?;
     Ok(call.json(&RuleEntry { warning, ..RuleEntry::of(written) })?.into_response())
 }
 
-/// What happens to a login that this rule and one of another namespace both choose, if there is such a rule.
+/// Returns a warning if another rule of the same auth method binds into a different namespace, because a login that
+/// matches both rules fails.
 fn elsewhere(rule: &BindingRule, state: &State) -> Option<String> {
     let own = split(&rule.name).0;
     let mut others = state.logins().rules().filter(|other| other.method == rule.method && other.id != rule.id);
     let other = others.find(|other| split(&other.name).0 != own)?;
     let (theirs, name) = (split(&other.name).0, quoted(&other.name));
     Some(format!(
-        "it gives something in the namespace `{own}`, and the rule {} gives {name} in `{theirs}`: a token lies in one namespace, so whoever both \
-         choose logs in no more. Let their Selectors choose different logins{}",
+        "this rule binds into the namespace `{own}`, and rule {} grants {name} in `{theirs}`. A token belongs to a single namespace, so a login that matches both rules fails. Make their Selectors match different logins{}",
         other.id,
-        if rule.method.as_str() == UNIX { ", by unix.user or unix.path" } else { "" }
+        if rule.method.as_str() == UNIX { ", using unix.user or unix.path" } else { "" }
     ))
 }
 
@@ -171,7 +172,7 @@ fn bad(text: impl std::fmt::Display) -> HttpError {
     HttpError::BadRequest(format!("Invalid Binding Rule: {text}"))
 }
 
-/// A rule as a client asks for it.
+/// A binding rule as submitted by a client.
 struct RuleDraft {
     id: Option<Uuid>,
     description: String,
@@ -197,21 +198,21 @@ impl RuleDraft {
         fields.ignore(&["CreateIndex", "ModifyIndex", "Warning"]);
         fields.finish()?;
         let name = name.ok_or_else(|| bad("no BindName is set"))?;
-        // The built-in templates say what the types say.
+        // The built-in policy templates are equivalent to the bind types `service` and `node`.
         let (kind, name) = match (kind.as_deref(), name.as_str(), variable) {
             (Some("templated-policy"), "builtin/service", Some(name)) => (BindKind::Service, name),
             (Some("templated-policy"), "builtin/node", Some(name)) => (BindKind::Node, name),
             (Some("templated-policy"), ..) => {
-                let text = "of the BindType `templated-policy`, the BindNames `builtin/service` and `builtin/node` with Name in BindVars are offered here";
+                let text = "the BindType `templated-policy` supports only the BindNames `builtin/service` and `builtin/node`, with Name set in BindVars";
                 return Err(HttpError::NotImplemented(text.into()));
             }
             (kind, _, None) => {
                 let kind = kind.unwrap_or_default();
                 let known = KINDS.iter().find(|(name, _)| *name == kind);
-                let text = || format!("unknown BindType {}; known are service, node, role and policy", quoted(kind));
+                let text = || format!("unknown BindType {}; expected service, node, role or policy", quoted(kind));
                 (known.ok_or_else(|| bad(text()))?.1, name)
             }
-            (_, _, Some(_)) => return Err(bad("BindVars are for the BindType `templated-policy`")),
+            (_, _, Some(_)) => return Err(bad("BindVars can be set only with the BindType `templated-policy`")),
         };
         Ok(Self {
             id: id.map(|id| parse_uuid(&id).ok_or_else(|| not_uuid("binding rule's ID"))).transpose()?,
@@ -223,7 +224,7 @@ impl RuleDraft {
         })
     }
 
-    /// The rule, if its method can say what it asks for.
+    /// Builds the rule, after checking that its auth method provides every variable that the rule uses.
     fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, HttpError> {
         let name = self.method.ok_or_else(|| bad("no AuthMethod is set"))?;
         let method = state.logins().method(&name);

@@ -1,4 +1,4 @@
-//! What binding rules would give to a login, and why one gives nothing.
+//! Evaluates binding rules for a login, and explains why a rule grants nothing.
 
 use std::fmt::Write as _;
 
@@ -19,11 +19,11 @@ use super::{
     verifier::{Platform, Proof},
 };
 
-/// The list whose elements are attributes of one name.
+/// The prefix of attributes that hold a list of values.
 const LIST: &str = "list.";
-const NO_MATCH: &str = "its selector does not choose this login";
+const NO_MATCH: &str = "its selector does not match this login";
 
-/// What one binding rule gives to a login.
+/// The result of evaluating one binding rule for a login.
 pub(crate) struct Tried {
     rule: Uuid,
     pub(crate) granted: Option<Granted>,
@@ -31,7 +31,7 @@ pub(crate) struct Tried {
 }
 
 impl Tried {
-    /// Why no rule was evaluated: the login's namespace could not be determined.
+    /// Returns the error if the login's namespace could not be determined, in which case no rule was evaluated.
     pub(crate) fn namespace_error(&self) -> Option<&str> {
         self.why_not.as_deref().filter(|_| self.rule.is_nil())
     }
@@ -52,20 +52,21 @@ pub(crate) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Valu
             Ok(Some(granted)) => Tried { rule: rule.id, granted: Some(granted), why_not: None },
             Ok(None) => Tried { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
             Err(why) => {
-                log::warn!(rule = %rule.id, why, "a binding rule chooses a login and gives it nothing");
+                log::warn!(rule = %rule.id, why, "a binding rule failed for a login and grants nothing");
                 Tried { rule: rule.id, granted: None, why_not: Some(why) }
             }
         });
     tried.collect()
 }
 
-/// The refusal of a login that no rule gives anything: who was proven, and the command that shows why.
+/// Builds the error for a login that no binding rule grants anything to. The error names the verified identity and a
+/// command that explains the result.
 pub(crate) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried]) -> HttpError {
     let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| in_shell(attribute)).collect();
     let who = match &proof.account {
-        Some(account) => format!("{account}, which is proven"),
-        None if attributes.is_empty() => "who has proven nothing that a rule could ask for".into(),
-        None => format!("who has proven {}", attributes.join(" ")),
+        Some(account) => format!("{account}, which authenticated successfully"),
+        None if attributes.is_empty() => "this login, which has no attributes that a rule could match".into(),
+        None => format!("this login with the attributes {}", attributes.join(" ")),
     };
     let mut command = format!("{BINDING_RULE_TEST} --method {}", method.name);
     if !attributes.is_empty() {
@@ -79,13 +80,13 @@ pub(crate) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried])
     let failure = tried.iter().find_map(|tried| tried.why_not.as_deref().filter(|why| *why != NO_MATCH));
     let failure = failure.map(|why| format!("; one rule failed because {why}")).unwrap_or_default();
     let text = format!(
-        "no binding rule of the auth method `{}` gives anything to {who}: `{command}` shows why{failure}{note}",
+        "no binding rule of the auth method `{}` grants anything to {who}: `{command}` shows why{failure}{note}",
         method.name
     );
     HttpError::NoBindingRule(text)
 }
 
-/// What was proven, as `--attributes` takes it.
+/// Formats the verified attributes as arguments for `--attributes`.
 fn attributes(fields: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for (group, values) in fields.as_object().into_iter().flatten() {
@@ -98,7 +99,8 @@ fn attributes(fields: &Value) -> Vec<String> {
     found
 }
 
-/// A word as a shell reads it. What would steer a terminal, or end a line of a log, is written in the form of bash and zsh for it.
+/// Quotes a word for a shell. Control characters, which could manipulate a terminal or split a log line, are escaped
+/// with the `$'...'` syntax of bash and zsh.
 fn in_shell(word: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_./:=@,+%".contains(character);
     if word.chars().all(is_plain) {
@@ -115,11 +117,11 @@ fn in_shell(word: &str) -> String {
     format!("$'{}'", escaped.collect::<String>())
 }
 
-/// What a login would get.
+/// The response of a binding rule test: the grants that a login would receive.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct BindingTest {
-    /// What selectors and bind names can ask for.
+    /// The verified attributes that selectors and bind names can use.
     proven: Value,
     rules: Vec<TriedRule>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,10 +137,10 @@ struct TriedRule {
     why_not: Option<String>,
 }
 
-/// `POST /v1/carrack/acl/binding-test`: what a login would get, and which rule gives nothing and why. No token is made. In the place of a
-/// token, the attributes can be named that one would prove.
+/// `POST /v1/carrack/acl/binding-test`: reports what each binding rule would grant to a login, or why it would grant
+/// nothing. No token is created. The request can supply attributes directly instead of a bearer token.
 pub(crate) async fn test(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the test", &call.body)?;
+    let mut fields = Fields::of_body("the test request", &call.body)?;
     let attributes = fields.value("Attributes");
     let shown = Shown::take(&mut fields)?;
     fields.finish()?;
@@ -149,10 +151,10 @@ pub(crate) async fn test(call: Call) -> Result<Response, HttpError> {
     let proof = match attributes {
         Value::Null => platform.prove(&call, method, &shown.token()?).await?,
         Value::Object(_) if shown.token.is_some() => {
-            return Err(HttpError::BadRequest("the test has a BearerToken and Attributes: give one of them".into()));
+            return Err(HttpError::BadRequest("the test request has both BearerToken and Attributes; supply only one of them".into()));
         }
         Value::Object(attributes) => Proof { fields: assumed(&platform, attributes)?, account: None, note: None },
-        _ => return Err(HttpError::BadBody("the field `Attributes` of the test must map names to texts".into())),
+        _ => return Err(HttpError::BadBody("the field `Attributes` of the test request must be an object that maps attribute names to values".into())),
     };
     let rules = tried(&call, &view, method, &proof.fields).into_iter().map(|tried| TriedRule {
         id: tried.rule.to_string(),
@@ -163,7 +165,7 @@ pub(crate) async fn test(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&BindingTest { proven: proof.fields, rules, note: proof.note })?.into_response())
 }
 
-/// What a login would have proven that has these attributes.
+/// Converts client-supplied attributes to the fields that a verified login would have.
 fn assumed(platform: &Platform, attributes: Map<String, Value>) -> Result<Value, HttpError> {
     let known = platform.variables();
     let mut fields = Map::new();
@@ -181,7 +183,7 @@ fn assumed(platform: &Platform, attributes: Map<String, Value>) -> Result<Value,
             _ => false,
         };
         if !is_fitting {
-            let form = if is_list { "a list of texts" } else { "a text" };
+            let form = if is_list { "a list of strings" } else { "a string" };
             return Err(HttpError::BadRequest(format!("the attribute {attribute} must be {form}")));
         }
         let group = fields.entry(group).or_insert_with(|| Value::Object(Map::new()));

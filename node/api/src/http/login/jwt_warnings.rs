@@ -5,18 +5,20 @@ use carrack_integrations::auth::jwt::JwtMethod;
 
 use super::verifier::Platform;
 
-/// The warning in the response to writing a method. It is `None` for other types of method.
+/// Returns the warning to include in the response when a `jwt` auth method is written. Returns `None` for other method
+/// types.
 pub(crate) fn on_write(method: &AuthMethod) -> Option<String> {
     let settings = settings_of(method)?;
     settings.static_key_warning().or_else(|| any_audience(method, &settings))
 }
 
-/// One `status` problem for each method that accepts tokens for any audience.
+/// Returns one `status` problem for each auth method that accepts tokens for any audience.
 pub(crate) fn problems(state: &State) -> Vec<String> {
     state.logins().methods().filter_map(|method| any_audience(method, &*settings_of(method)?)).collect()
 }
 
-/// Unreadable settings produce no warning here: every login with that method reports the error.
+/// Returns the settings of a `jwt` auth method. Unreadable settings produce no warning here, because every login with
+/// that method reports the error.
 fn settings_of(method: &AuthMethod) -> Option<Box<JwtMethod>> {
     match Platform::of(method) {
         Ok(Platform::Jwt(settings)) => Some(settings),

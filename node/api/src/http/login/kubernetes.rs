@@ -1,5 +1,6 @@
-//! Auth methods of the type `kubernetes` as clients write and read them. The reviewer's token is sealed before it is stored, and shown to
-//! whoever may write it.
+//! Parses and renders the settings of `kubernetes` auth methods. The reviewer token, which authenticates carrack to the
+//! Kubernetes API server, is encrypted before it is stored. It is returned only to callers that may write the auth
+//! method.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,19 +28,19 @@ use super::super::{
     request::context::{Call, View},
 };
 
-/// What stands for the reviewer's token where it may not be read: as Consul has it for the secrets of tokens.
+/// The placeholder for a reviewer token that the caller may not read. Consul uses the same text for token secrets.
 const HIDDEN: &str = "<hidden>";
 const TOKEN: &str = "ServiceAccountJWT";
-/// The most audiences.
+/// Maximum number of `BoundAudiences`.
 const AUDIENCES_MAX: usize = 64;
-/// The most namespaces with names of their own: a configuration has at most 64 KiB.
+/// Maximum number of `ConsulNamespaceOverrides`. The whole configuration is limited to 64 KiB.
 const OVERRIDES_MAX: usize = 1000;
-/// The most namespaces that get the server CA.
+/// Maximum number of Kubernetes namespaces in `PublishServerCATo`.
 const PUBLISHED_MAX: usize = 256;
-/// How long the one who writes a method waits for Kubernetes at most.
+/// Timeout for checking the reviewer token with Kubernetes when an auth method is written.
 const CHECK_WITHIN: Duration = Duration::from_secs(5);
 
-/// Settings as a client asks for them.
+/// The settings of a `kubernetes` auth method as submitted by a client.
 pub(crate) struct SettingsDraft {
     settings: Settings,
     token: TokenDraft,
@@ -48,7 +49,7 @@ pub(crate) struct SettingsDraft {
 enum TokenDraft {
     None,
     New(Zeroizing<String>),
-    /// It was read by somebody who may not see it, and written back.
+    /// Keep the stored token. The client read the method with the token hidden and wrote the placeholder back.
     Former,
 }
 
@@ -56,19 +57,19 @@ fn bad(text: impl std::fmt::Display) -> HttpError {
     HttpError::BadRequest(format!("Invalid Auth Method: {text}"))
 }
 
-/// Namespaces of Kubernetes with those that they have here.
+/// Parses `ConsulNamespaceOverrides`, which maps Kubernetes namespaces to carrack namespaces.
 fn overrides(value: Value) -> Result<BTreeMap<String, String>, HttpError> {
     let pairs = match value {
         Value::Null => return Ok(BTreeMap::new()),
         Value::Object(pairs) => pairs,
-        _ => return Err(bad("ConsulNamespaceOverrides must map names to names")),
+        _ => return Err(bad("ConsulNamespaceOverrides must map Kubernetes namespace names to carrack namespace names")),
     };
     if pairs.len() > OVERRIDES_MAX {
         return Err(bad(format!("ConsulNamespaceOverrides has more than {OVERRIDES_MAX} names")));
     }
     let pairs = pairs.into_iter().map(|(theirs, ours)| match ours {
         Value::String(ours) => Ok((theirs, ours)),
-        _ => Err(bad("ConsulNamespaceOverrides must map names to names")),
+        _ => Err(bad("ConsulNamespaceOverrides must map Kubernetes namespace names to carrack namespace names")),
     });
     pairs.collect()
 }
@@ -104,24 +105,24 @@ impl SettingsDraft {
             remote.check().map_err(|why| bad(format!("CACert: {why}")))?;
         }
         if token.is_some() && token_file.is_some() {
-            return Err(bad("ServiceAccountJWT and ServiceAccountJWTFile are two places for one token: set one"));
+            return Err(bad("ServiceAccountJWT and ServiceAccountJWTFile are mutually exclusive; set only one"));
         }
         if host.is_some() && token.is_none() && token_file.is_none() {
-            let text = "it lacks ServiceAccountJWT, the token with which Kubernetes is asked; a server in a pod has one for its own cluster: leave Host out then";
+            let text = "ServiceAccountJWT is required when Host is set: it is the token that carrack uses to call the Kubernetes API. If the server runs in a pod of the same cluster, omit Host to use the pod's own token";
             return Err(bad(text));
         }
         if token_file.as_ref().is_some_and(|file| !file.starts_with('/')) {
-            return Err(bad("ServiceAccountJWTFile must be a path from the root on, such as /run/reviewer/token"));
+            return Err(bad("ServiceAccountJWTFile must be an absolute path, such as /run/reviewer/token"));
         }
         if audiences.len() > AUDIENCES_MAX || audiences.iter().any(String::is_empty) {
-            return Err(bad(format!("BoundAudiences must be at most {AUDIENCES_MAX} texts that are not empty")));
+            return Err(bad(format!("BoundAudiences must contain at most {AUDIENCES_MAX} strings, and none may be empty")));
         }
         if timeout.is_some_and(|timeout| !(Duration::from_secs(1)..=TIMEOUT_MAX).contains(&timeout)) {
             return Err(bad("Timeout must be from 1s to 30s"));
         }
         if server_ca_namespaces.len() > PUBLISHED_MAX || !server_ca_namespaces.iter().all(|name| is_namespace(name)) {
             return Err(bad(format!(
-                "PublishServerCATo must be at most {PUBLISHED_MAX} names of namespaces in Kubernetes"
+                "PublishServerCATo must contain at most {PUBLISHED_MAX} valid Kubernetes namespace names"
             )));
         }
         let token = token.map_or(Ok(TokenDraft::None), |token| TokenDraft::read(&token))?;
@@ -142,8 +143,9 @@ impl SettingsDraft {
         Ok(Self { settings, token })
     }
 
-    /// Puts the settings into a method, the token sealed to the servers. Kubernetes is asked whether the reviewer may do what it is for; the
-    /// answer says what is in the way of that, if it cannot be asked now.
+    /// Stores the settings in `method`, with the reviewer token encrypted to the servers' keys, and checks the token's
+    /// permissions with Kubernetes. Fails if Kubernetes rejects the token. Returns a warning if the token has only
+    /// limited permissions or Kubernetes is unreachable.
     pub(crate) async fn settle(
         self,
         call: &Call,
@@ -153,7 +155,7 @@ impl SettingsDraft {
         let kubernetes = &call.edge.context.kubernetes;
         let Self { mut settings, token } = self;
         if settings.host.is_none() && !kubernetes.pod().is_there() {
-            let text = "it lacks Host, the address of the Kubernetes API server: only a server that runs in a pod knows one by itself";
+            let text = "Host is required: set it to the address of the Kubernetes API server. It can be omitted only if the carrack server runs in a pod";
             return Err(bad(text));
         }
         let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
@@ -163,14 +165,15 @@ impl SettingsDraft {
             TokenDraft::None => None,
             TokenDraft::Former => {
                 let former = former.and_then(|former| former.token);
-                Some(former.ok_or_else(|| bad(format!("{HIDDEN} is no {TOKEN}, and none was written before")))?)
+                Some(former.ok_or_else(|| bad(format!("{HIDDEN} is only a placeholder for a stored {TOKEN}, and none was written before")))?)
             }
             TokenDraft::New(token) => {
                 let is_same = |former: &Settings| {
                     let known = kubernetes.unsealed(&method.name, former).ok().flatten();
                     known.is_some_and(|known| **known == *token)
                 };
-                // Sealing twice gives two texts: what has not changed stays as it is.
+                // Encryption is randomized, so keep the existing ciphertext if neither the token nor the recipients
+                // changed.
                 match former.filter(is_same).and_then(|former| former.token) {
                     Some(sealed) if sealed.is_for(&recipients) => Some(sealed),
                     _ => Some(kubernetes.seal(&token, recipients).map_err(HttpError::Internal)?),
@@ -187,9 +190,9 @@ impl SettingsDraft {
             }
             Err(trouble @ (Trouble::Away(_) | Trouble::Busy)) => {
                 let text = format!(
-                    "nobody can log in by it yet, because the Kubernetes API server cannot be asked: {trouble}"
+                    "logins with this auth method do not work yet, because the request to the Kubernetes API server failed: {trouble}"
                 );
-                log::warn!(method = method.name.as_str(), "an auth method is written; {text}");
+                log::warn!(method = method.name.as_str(), "saving an auth method with a warning: {text}");
                 Ok(Some(text))
             }
         }
@@ -208,13 +211,13 @@ impl TokenDraft {
         }
         let decoded = STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         Err(bad(match decoded.is_some_and(|text| is_token(&text)) {
-            true => format!("{TOKEN} is the base64 of a token, as a Secret shows it: decode it with `base64 -d`"),
-            false => format!("{TOKEN} is no token of a service account: `kubectl create token ACCOUNT` prints one"),
+            true => format!("{TOKEN} is base64-encoded, as in a Kubernetes Secret; decode it with `base64 -d`"),
+            false => format!("{TOKEN} is not a service account token; create one with `kubectl create token ACCOUNT`"),
         }))
     }
 }
 
-/// Warnings about a method that has just been written to `state`.
+/// Returns the warnings for an auth method that has just been written to `state`.
 pub(crate) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Result<Vec<String>, HttpError> {
     let kubernetes = &call.edge.context.kubernetes;
     let expiry = kubernetes.expiry_warning(&method.name, &stored(method)?, call.now());
@@ -225,7 +228,8 @@ pub(crate) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Resul
         .collect())
 }
 
-/// The settings as they were written, with the reviewer's token for who may write it.
+/// Returns the settings as JSON for a client. The reviewer token is included only if the caller may write the auth
+/// method.
 pub(crate) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Value, HttpError> {
     let settings = stored(method)?;
     let may_read = view.may_acl(DEFAULT_NAMESPACE, true);
@@ -242,7 +246,7 @@ pub(crate) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Val
     Ok(config)
 }
 
-/// The settings of a method.
+/// Parses the stored settings of a `kubernetes` auth method.
 pub(crate) fn stored(method: &AuthMethod) -> Result<Settings, HttpError> {
     let of = |name: &Name, why: String| HttpError::Internal(format!("auth method `{name}`: {why}"));
     Settings::stored(&method.config).map_err(|why| of(&method.name, why))

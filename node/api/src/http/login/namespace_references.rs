@@ -1,4 +1,5 @@
-//! Finds the login settings that name a namespace. They refer to it by name, so they would apply to a later namespace with that name.
+//! Finds the binding rules and auth methods that refer to a namespace. They refer to it by name, so they would also
+//! apply to a namespace that is later created with the same name.
 
 use carrack_authority::{
     State,
@@ -9,7 +10,7 @@ use carrack_authority::{
 use super::kubernetes;
 use crate::http::error::HttpError;
 
-/// The most references that one message lists.
+/// Maximum number of references that one message lists.
 const LISTED_MAX: usize = 5;
 
 /// Describes each binding rule and auth method of this datacenter that names `namespace` literally.
@@ -36,7 +37,7 @@ fn setting_that_names(namespace: &str, method: &AuthMethod) -> Result<Option<&'s
     Ok(is_named.then_some("ConsulNamespaceOverrides"))
 }
 
-/// The warning for a namespace that has just been created, if older login settings name it.
+/// Returns a warning for a newly created namespace if existing login settings already refer to it.
 pub(crate) fn creation_warning(namespace: &str, state: &State) -> Result<Option<String>, HttpError> {
     Ok(summary(&to(namespace, state)?).map(|references| {
         format!(
@@ -46,7 +47,7 @@ pub(crate) fn creation_warning(namespace: &str, state: &State) -> Result<Option<
     }))
 }
 
-/// One problem for each deleted namespace that login settings still name.
+/// Returns one `status` problem for each deleted namespace that login settings still refer to.
 pub(crate) fn problems(state: &State) -> Vec<String> {
     let problem = |namespace: &str| {
         match to(namespace, state) {

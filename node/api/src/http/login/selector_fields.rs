@@ -1,4 +1,5 @@
-//! What selectors and names may ask of a login: refused when they are written, if no login could answer.
+//! Validates the variables in selectors and bind names when they are written. A variable is rejected if the auth method
+//! can never provide it.
 
 use carrack_base::expression::{Expression, Test};
 use carrack_integrations::auth::binding_rules::variables;
@@ -16,7 +17,8 @@ impl Platform {
         self.variables().iter().any(|known| known == variable)
     }
 
-    /// Refuses a selector that is no expression, or asks for what no login says.
+    /// Rejects a selector that is not a valid expression, or that uses a variable that the auth method does not
+    /// provide.
     pub(crate) fn check_selector(&self, selector: &str) -> Result<(), String> {
         if selector.trim().is_empty() {
             return Ok(());
@@ -33,7 +35,8 @@ impl Platform {
         }
     }
 
-    /// Refuses a name with a variable that no login has, or that is a list. `what`: the field.
+    /// Rejects a bind name that uses an unknown variable or a list variable. `what` is the field name for the error
+    /// message.
     pub(crate) fn check_name(&self, what: &str, name: &str) -> Result<(), String> {
         let found = variables(name).map_err(|why| format!("invalid {what}: {why} in {}", quoted(name)))?;
         match found.into_iter().find(|variable| !self.knows(variable) || variable.starts_with("list.")) {

@@ -1,5 +1,6 @@
-//! Programs log in by the word of their host's kernel: its agent, which a server knows by its key, says who calls at its socket. The type
-//! `unix` is built in: its method of that name is there as soon as a binding rule is written for it.
+//! Login with Unix peer credentials. An agent, which authenticates to the server with its key, reports the credentials
+//! that the kernel provides for a program on the agent's socket. The `unix` auth method is built in, and is created
+//! automatically when the first binding rule for it is written.
 
 use std::sync::{Arc, LazyLock};
 
@@ -22,15 +23,15 @@ use super::{
     verifier::Proof,
 };
 
-/// The type of auth methods that take a kernel's word, and the name of the one that needs not be made.
+/// The auth method type that uses Unix peer credentials. It is also the name of the built-in method of this type.
 pub const UNIX: &str = "unix";
 
-/// What selectors and bind names can ask of a caller.
+/// The variables that selectors and bind names can use for a socket client.
 pub(crate) const CALLER: [&str; 6] = ["unix.uid", "unix.gid", "unix.user", "unix.group", "unix.path", "node.name"];
 
-/// The method that is there before anybody has written it.
+/// The built-in `unix` auth method, which is available before it is stored.
 static BUILT_IN: LazyLock<AuthMethod> = LazyLock::new(|| AuthMethod {
-    name: Name::parse("auth method", UNIX).expect("the name is in the grammar"),
+    name: Name::parse("auth method", UNIX).expect("`unix` is a valid name"),
     kind: UNIX.into(),
     display_name: String::new(),
     description: "programs on the hosts of agents, as their kernels know them".into(),
@@ -42,12 +43,12 @@ static BUILT_IN: LazyLock<AuthMethod> = LazyLock::new(|| AuthMethod {
     modified: Revision::default(),
 });
 
-/// The built-in method, if this is its name.
+/// Returns the built-in auth method if `name` refers to it.
 pub(crate) fn built_in(name: &Name) -> Option<&'static AuthMethod> {
     (*name == BUILT_IN.name).then(|| &*BUILT_IN)
 }
 
-/// Writes the built-in method before the first rule for it. Two rules at once both find it.
+/// Stores the built-in auth method before its first binding rule is written. Concurrent calls both succeed.
 pub(crate) async fn make_built_in(call: &Call, state: &State, name: &Name) -> Result<(), HttpError> {
     let Some(method) = built_in(name).filter(|_| state.logins().method(name).is_none()) else { return Ok(()) };
     let command = Command::PutAuthMethod { expected: Revision::default(), method: Box::new(method.clone()) };
@@ -58,17 +59,17 @@ pub(crate) async fn make_built_in(call: &Call, state: &State, name: &Name) -> Re
     }
 }
 
-/// A program as the kernel of its host knows it.
+/// A program on an agent's host, as identified by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostProgram {
-    /// The auth method that decides what it is.
+    /// The auth method whose binding rules determine the program's identity.
     pub auth_method: String,
     pub uid: u32,
     pub(crate) gid: u32,
-    /// Empty, as the group: its host has no name for the number.
+    /// The user name. Like `group`, it is empty if the host has no name for the numeric ID.
     pub user: String,
     pub(crate) group: String,
-    /// The file that it runs; empty: it is not known.
+    /// The path of the program's executable, or empty if it is unknown.
     pub path: String,
 }
 
@@ -80,14 +81,16 @@ impl HostProgram {
         json!({ "unix": unix, "node": { "name": node.as_str() } })
     }
 
-    /// What the description of its token says, so that `carrack acl token list` tells whose it is.
+    /// Returns the metadata for the token's description, so that `carrack acl token list` shows which program owns the
+    /// token.
     fn noted(&self, node: &Name) -> Map<String, Value> {
         let noted = [("node", node.to_string()), ("uid", self.uid.to_string()), ("path", self.path.clone())];
         noted.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.into(), text.into())).collect()
     }
 }
 
-/// The agent's call as a route: whoever reaches it is an agent.
+/// A synthetic route for the agent's `LogIn` RPC. It needs no token, because only authenticated agents can call that
+/// RPC.
 static CALLED: Route = Route {
     method: Method::POST,
     path: "LogIn",
@@ -104,7 +107,7 @@ static CALLED: Route = Route {
     handler: |call| Box::pin(login(call)),
 };
 
-/// Makes a token for a program on the host of the agent `node`: the secret.
+/// Creates a token for a program on the host of the agent `node`, and returns the token's secret.
 pub(crate) async fn log_in_program(edge: &Arc<Edge>, node: &Name, program: &HostProgram) -> Result<Uuid, HttpError> {
     let (parameters, variable, body) = (Parameters::default(), Variable::None, Bytes::new());
     let call = Call { edge: edge.clone(), route: &CALLED, peer: None, parameters, variable, body };
@@ -112,8 +115,7 @@ pub(crate) async fn log_in_program(edge: &Arc<Edge>, node: &Name, program: &Host
     let method = method_of(view.state(), &named_method(Some(&program.auth_method))?)?;
     if method.kind != UNIX {
         return Err(HttpError::BadRequest(format!(
-            "the auth method `{}` is of the type {}, and an agent's socket needs one of the type {UNIX}, or a file with what the platform has \
-             signed (socket.bearer_token_file)",
+            "the auth method `{}` has type {}, but an agent's socket needs either an auth method of type {UNIX} or a file with a platform-signed token (socket.bearer_token_file)",
             method.name, method.kind
         )));
     }

@@ -1,5 +1,5 @@
-//! The login of Vault's auth methods `kubernetes` and `jwt`: the same login, with a role that must be one of those that its binding
-//! rules give.
+//! Login through Vault's `kubernetes` and `jwt` auth API. It works like a normal login, except that the request names a
+//! role, which must match one of the grants from the binding rules.
 
 use axum::response::Response;
 use carrack_authority::{State, redacted::Given};
@@ -18,7 +18,7 @@ use super::{
     LoggedIn, Shown, log_in,
 };
 
-/// What the logins of other auth methods of Vault's consist of, and their names.
+/// Request fields that identify unsupported Vault auth methods, each with the method's name.
 const NOT_HERE: [(&str, &str); 5] = [
     ("role_id", "AppRole"),
     ("secret_id", "AppRole"),
@@ -45,18 +45,17 @@ struct Auth {
 
 /// `POST /v1/auth/<auth method>/login`
 pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the login", &call.body)?;
+    let mut fields = Fields::of_body("the login request", &call.body)?;
     let (role, jwt) = (fields.some_text("role")?, fields.some_text("jwt")?);
     for (field, method) in NOT_HERE {
         if fields.take(field).is_some() && jwt.is_none() {
             return Err(HttpError::BadRequest(format!(
-                "logins by {method} are not offered here: use `kubernetes` with a `serviceAccountRef` in the `auth` of the Issuer, or a \
-                 token in `tokenSecretRef`"
+                "login with {method} is not supported; in the `auth` section of the cert-manager Issuer, use `kubernetes` with a `serviceAccountRef`, or a token in `tokenSecretRef`"
             )));
         }
     }
     fields.finish()?;
-    let lacks = |field: &str| HttpError::BadRequest(format!("the login lacks `{field}`"));
+    let lacks = |field: &str| HttpError::BadRequest(format!("the login request is missing `{field}`"));
     let role = role.ok_or_else(|| lacks("role"))?;
     let jwt = jwt.ok_or_else(|| lacks("jwt"))?;
     let shown = Shown { method: Some(call.text().to_owned()), token: Some(jwt), meta: Map::new() };
@@ -80,7 +79,7 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
     vault::auth(&call, auth, note.into_iter().collect())
 }
 
-/// What the binding rules give under the name of the role that the login asks for.
+/// Returns the grants whose name matches the requested Vault role, or an error if there are none.
 pub(crate) fn of_role(granted: Vec<Granted>, role: &str, state: &State) -> Result<Vec<Granted>, HttpError> {
     let (fitting, others): (Vec<Granted>, Vec<Granted>) =
         granted.into_iter().partition(|granted| granted.is_called(role));
@@ -89,7 +88,7 @@ pub(crate) fn of_role(granted: Vec<Granted>, role: &str, state: &State) -> Resul
     }
     let given: Vec<String> = others.iter().map(|granted| granted.text(state)).collect();
     Err(HttpError::PermissionDenied(format!(
-        "the login asks for the role `{}`, and the binding rules give {}: write the name of one of these as `role`",
+        "the login requests the role `{}`, but the binding rules grant only {}; set `role` to one of these names",
         Given::new(role),
         given.join(", ")
     )))

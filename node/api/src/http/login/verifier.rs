@@ -1,4 +1,5 @@
-//! What an auth method takes for a proof, by its type: Kubernetes' word, or a signature.
+//! Verifies a login's bearer token according to the auth method's type: through the Kubernetes API, or by checking a
+//! JWT signature.
 
 use carrack_authority::{State, login::AuthMethod, redacted::Given, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD};
 use carrack_base::{jwt::token::UnverifiedToken, log};
@@ -20,25 +21,25 @@ use super::{
     unix::{CALLER, UNIX},
 };
 
-/// What selectors and bind names can ask of a service account, and of the pod that shows its token.
+/// The variables that selectors and bind names can use for a service account and for the pod that presents its token.
 const ACCOUNT: [&str; 6] =
     ["serviceaccount.namespace", "serviceaccount.name", "serviceaccount.uid", "pod.name", "pod.uid", "pod.node"];
 
-/// An auth method's settings.
+/// The type of an auth method, with its parsed settings.
 pub(crate) enum Platform {
     Jwt(Box<JwtMethod>),
     Kubernetes(Box<Settings>),
-    /// The kernel of an agent's host.
+    /// Unix peer credentials from the kernel of an agent's host.
     Unix,
 }
 
-/// What a login has proven.
+/// The identity that a login has proven.
 pub(crate) struct Proof {
-    /// As selectors and bind names ask for it.
+    /// The verified attributes, in the form that selectors and bind names use.
     pub(crate) fields: Value,
-    /// In Kubernetes: who it is.
+    /// The service account, for a Kubernetes login.
     pub(crate) account: Option<Account>,
-    /// What its operator should know.
+    /// A note for the operator about the login.
     pub(crate) note: Option<String>,
 }
 
@@ -51,7 +52,7 @@ impl Platform {
         }
     }
 
-    /// What selectors can ask for; bind names can too, unless it is a list.
+    /// Returns the variables that selectors can use. Bind names can use all of them except lists.
     pub(crate) fn variables(&self) -> Vec<String> {
         match self {
             Self::Jwt(method) => method.variables(),
@@ -60,7 +61,8 @@ impl Platform {
         }
     }
 
-    /// The namespace in which what rules name lies, where they name none: the first rule about namespaces that chooses the login says it.
+    /// Returns the login's namespace, which applies to bind names that do not specify one. The first matching namespace
+    /// rule decides, followed by the Kubernetes namespace mapping, and then `default`.
     pub(crate) fn namespace(
         &self,
         method: &AuthMethod,
@@ -73,37 +75,36 @@ impl Platform {
             let is_match = selectors.matches(&rule.selector, fields, state);
             if is_match.map_err(|error| format!("the selector of namespace rule {} is invalid: {error}", index + 1))? {
                 let name = interpolated(&rule.namespace, fields);
-                let name = name.map_err(|why| format!("its BindNamespace gives no name: {why}"))?;
-                return Name::parse_namespace(&name).map_err(|error| format!("its BindNamespace: {error}"));
+                let name = name.map_err(|why| format!("cannot expand BindNamespace: {why}"))?;
+                return Name::parse_namespace(&name).map_err(|error| format!("BindNamespace is invalid: {error}"));
             }
         }
         let Self::Kubernetes(settings) = self else { return Ok(Name::default_namespace()) };
         let theirs = fields["serviceaccount"]["namespace"].as_str().unwrap_or_default();
         let mapped = settings.namespace(theirs);
         Name::parse_namespace(&mapped)
-            .map_err(|error| format!("its namespace `{}` maps to none here: {error}", Given::new(theirs)))
+            .map_err(|error| format!("the Kubernetes namespace `{}` does not map to a valid carrack namespace: {error}", Given::new(theirs)))
     }
 
-    /// Where the variables come from, in an error about one.
+    /// Returns the phrase that introduces the list of available variables in an error message.
     pub(crate) const fn source(&self) -> &'static str {
         match self {
-            Self::Jwt(_) => "the ClaimMappings of the auth method give",
-            Self::Kubernetes(_) => "Kubernetes proves",
-            Self::Unix => "the kernel of an agent's host knows",
+            Self::Jwt(_) => "the ClaimMappings of the auth method provide",
+            Self::Kubernetes(_) => "Kubernetes logins provide",
+            Self::Unix => "Unix socket logins provide",
         }
     }
 
-    /// What a shown token proves.
+    /// Verifies a bearer token and returns the identity that it proves.
     pub(crate) async fn prove(&self, call: &Call, method: &AuthMethod, shown: &str) -> Result<Proof, HttpError> {
         if matches!(self, Self::Unix) {
             return Err(HttpError::BadRequest(format!(
-                "the auth method `{}` takes the word of a host's kernel: programs are known at the socket of their agent (listen.socket), \
-                 and show no token",
+                "the auth method `{}` uses Unix peer credentials and does not accept bearer tokens; programs log in by connecting to their agent's socket (listen.socket)",
                 method.name
             )));
         }
         let token = UnverifiedToken::parse(shown)
-            .map_err(|error| HttpError::BadRequest(format!("the BearerToken is no JWT: {error}")))?;
+            .map_err(|error| HttpError::BadRequest(format!("the BearerToken is not a valid JWT: {error}")))?;
         match self {
             Self::Jwt(settings) => match settings.verify(&token, &call.edge.platform_keys, || call.now()).await {
                 Ok(fields) => Ok(Proof { fields, account: None, note: None }),
@@ -114,7 +115,7 @@ impl Platform {
                 let proven = call.edge.context.kubernetes.prove(&method.name, settings, shown).await;
                 Ok(Proof::of(proven.map_err(|trouble| of_trouble(&method.name, &trouble))?, settings))
             }
-            Self::Unix => Err(HttpError::Internal("a kernel's word is no token".into())),
+            Self::Unix => Err(HttpError::Internal("a unix auth method cannot verify a bearer token".into())),
         }
     }
 }
@@ -127,7 +128,7 @@ impl Proof {
             Some(name) => {
                 let name = Given::new(&name).to_string();
                 let text = format!(
-                    "the service account's annotation {ANNOTATION} = {name} is ignored: the auth method has no AllowServiceNameAnnotation"
+                    "the service account's annotation {ANNOTATION} = {name} is ignored, because the auth method does not set AllowServiceNameAnnotation"
                 );
                 (account.name.clone(), Some(text))
             }
@@ -142,21 +143,22 @@ impl Proof {
 }
 
 fn refused(method: &Name, why: &str) -> HttpError {
-    log::info!(method = method.as_str(), why, "a login is refused");
+    log::info!(method = method.as_str(), why, "rejected a login");
     HttpError::PermissionDenied(format!("the auth method `{method}` refuses this token: {why}"))
 }
 
-/// Two tokens are involved: each message says which of them is meant.
+/// Converts a Kubernetes error to an HTTP error. Each message states whether the caller's token or the reviewer token
+/// is at fault.
 fn of_trouble(method: &Name, trouble: &Trouble) -> HttpError {
     let text = match trouble {
         Trouble::Shown(why) => return refused(method, why),
         Trouble::Busy => return HttpError::RateLimited { retry_after: RETRY_AFTER },
         Trouble::Reviewer(why) => {
             format!(
-                "{PLATFORM_AUTH_METHOD}{method}` cannot look at this token, because of its own (ServiceAccountJWT): {why}"
+                "{PLATFORM_AUTH_METHOD}{method}` cannot verify this token because of its own reviewer token (ServiceAccountJWT): {why}"
             )
         }
-        Trouble::Away(why) => format!("{PLATFORM_AUTH_METHOD}{method}` cannot ask the Kubernetes API server: {why}"),
+        Trouble::Away(why) => format!("{PLATFORM_AUTH_METHOD}{method}` cannot query the Kubernetes API server: {why}"),
     };
     log::warn!(method = method.as_str(), "{text}");
     HttpError::PlatformUnavailable(text)

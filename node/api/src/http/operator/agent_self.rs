@@ -1,4 +1,4 @@
-//! `GET /v1/agent/self`: what servers and agents say of themselves, in the shape that Consul's clients read.
+//! The response types of `GET /v1/agent/self`, in which a server or agent describes itself in Consul's format.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use carrack_authority::spiffe::Name;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The version that runs here.
+/// The version of this binary.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(Serialize)]
@@ -23,19 +23,19 @@ pub(crate) struct AboutConfig {
     pub(crate) datacenter: String,
     pub(crate) primary_datacenter: String,
     pub(crate) node_name: String,
-    /// Servers alone have one.
+    /// Only servers have a node ID.
     #[serde(rename = "NodeID", skip_serializing_if = "Option::is_none")]
     pub(crate) node_id: Option<String>,
     pub(crate) server: bool,
     pub(crate) version: &'static str,
 }
 
-/// Numbers and states in groups, all of them texts, as Consul has them.
+/// Statistics grouped by subsystem. As in Consul, all values are strings.
 #[derive(Serialize)]
 pub(crate) struct Stats(BTreeMap<&'static str, BTreeMap<&'static str, String>>);
 
 impl Stats {
-    /// What every machine says, and these groups.
+    /// Combines the given groups with the `build` and `runtime` groups that every node reports.
     pub(crate) fn with<const COUNT: usize>(groups: [(&'static str, BTreeMap<&'static str, String>); COUNT]) -> Self {
         let build = BTreeMap::from([("version", VERSION.to_owned())]);
         let runtime = [("arch", std::env::consts::ARCH), ("os", std::env::consts::OS)];
@@ -44,7 +44,7 @@ impl Stats {
     }
 }
 
-/// A machine as Consul's gossip has it.
+/// A node in the format of a Consul gossip member.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct AboutMember {
@@ -61,7 +61,7 @@ pub(crate) struct AboutMember {
     delegate_cur: u8,
 }
 
-/// Serf's numbers of what a member is.
+/// Member status, with Serf's numeric values.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemberStatus {
     Alive = 1,
@@ -70,7 +70,7 @@ pub(crate) enum MemberStatus {
 }
 
 impl AboutMember {
-    /// A machine at `host:port`. `role`: `consul` for a server, `node` for an agent.
+    /// Creates a member whose `address` is `host:port`. `role` is `consul` for a server and `node` for an agent.
     pub(crate) fn new(name: &Name, address: &str, role: &str, datacenter: &str, status: MemberStatus) -> Self {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let tags = [("role", role), ("dc", datacenter), ("port", port)];
@@ -89,15 +89,15 @@ impl AboutMember {
         }
     }
 
-    /// The same with another tag.
+    /// Adds a tag.
     pub(crate) fn tagged(mut self, name: &'static str, value: String) -> Self {
         self.tags.insert(name, value);
         self
     }
 }
 
-/// What every token learns of a machine: its datacenter, which stands in each leaf as well. `carrack leaf get` asks for it with the
-/// token of a service.
+/// Returns the response for a token without `agent:read`. It contains only the datacenter name, which also appears in
+/// every leaf certificate. `carrack leaf get` requests it with a service's token.
 pub(crate) fn about_datacenter(datacenter: &Name) -> Value {
     json!({ "Config": { "Datacenter": datacenter.as_str() } })
 }

@@ -1,4 +1,4 @@
-//! The agents of this datacenter: their tokens, who they are, and their end.
+//! Handlers that create agent join tokens, and that list and remove this datacenter's agents.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::http::{error::HttpError, request::context::Call};
 
-/// The most agents in one answer: the bound of its bytes.
+/// Maximum number of agents in one response, which bounds the response size.
 const AGENTS_SHOWN_MAX: usize = 10_000;
 
 #[derive(Serialize)]
@@ -24,30 +24,29 @@ struct AgentTokenEntry<'a> {
     node_name: String,
     expires_at: String,
     command: &'a str,
-    /// What is to be known before it is used.
+    /// A warning for the operator to read before using the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
 
 /// `PUT /v1/carrack/agent-token`
 pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the agent token", &call.body)?;
+    let mut fields = Fields::of_body("the agent token request", &call.body)?;
     let name = fields.some_text("NodeName")?;
     let ttl: Duration = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     fields.finish()?;
     let name =
-        name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: an agent token is for one host".into()))?;
+        name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: an agent token must name the host that it is for".into()))?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     agent_token(&call, name, ttl).await
 }
 
-/// Makes the token of one host, and answers it.
+/// Creates a one-time agent token for a host, and returns it in a response.
 pub(crate) async fn agent_token(call: &Call, name: Name, ttl: Duration) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let warning = view.state().agent(&name).map(|agent| {
         format!(
-            "`{name}` has had an agent since {}: one that joins with this token takes its place, and that one serves nothing more. Two hosts \
-             need two names",
+            "an agent named `{name}` already joined at {}. An agent that joins with this token replaces it, and the existing agent stops serving. Give each host a unique name",
             agent.joined_at
         )
     });
@@ -70,11 +69,12 @@ pub(crate) async fn agent_token(call: &Call, name: Name, ttl: Duration) -> Resul
 struct AgentEntry {
     node_name: String,
     joined_at: String,
-    /// Whether it holds a stream of the server that was asked; each agent holds one, of one server.
+    /// Whether the agent has an open stream to the server that handled this request. Each agent is connected to only
+    /// one server.
     connected_here: bool,
-    /// The revision of the bundle that it has in use, where it is connected.
+    /// The revision of the trust bundle that the agent uses. Known only if the agent is connected to this server.
     bundle_revision: Option<u64>,
-    /// The feature level that it reads: what is above it, it is not told.
+    /// The feature level that the agent supports. Data that requires a higher level is not sent to it.
     feature_level: u32,
 }
 
@@ -107,7 +107,7 @@ pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
     let agent = view.state().agent(&node);
     let agent = agent.ok_or_else(|| {
         HttpError::NotFound(format!(
-            "no agent is named `{}`: `carrack agent list` shows those that are known",
+            "no agent is named `{}`; run `carrack agent list` to see the known agents",
             Given::new(node.as_str())
         ))
     })?;

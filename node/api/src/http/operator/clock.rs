@@ -1,4 +1,4 @@
-//! The log's time beside the servers' clocks, and the way back for a time that was wrong.
+//! Handlers that compare the cluster time with the servers' clocks, and set back a cluster time that is too far ahead.
 
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep};
 use super::raft;
 use crate::http::{error::HttpError, request::context::Call};
 
-/// A leader has compared the clocks within this.
+/// How long to wait for the leader to compare the servers' clocks and record the result.
 const RECORDED_WITHIN: Duration = Duration::from_secs(10);
-/// How often it is looked whether it has.
+/// Interval between checks for the leader's recorded result.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 /// `GET /v1/carrack/clock`
@@ -27,16 +27,17 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 #[serde(rename_all = "PascalCase")]
 struct ClockEntry {
     log_time: String,
-    /// What the clocks of a majority of all voters show, if they agree.
+    /// The time on the clocks of a majority of the voters, if they agree.
     servers_time: Option<String>,
-    /// How far the log's time is ahead, as recorded: leaves are dated by it.
+    /// How far the cluster time is ahead of the servers' clocks, as last recorded. Certificate validity dates take this
+    /// offset into account.
     ahead_seconds: u64,
-    /// The same as the clocks show it now, if they agree. A leader records it within seconds.
+    /// The same offset as measured now, if the clocks agree. The leader records it within seconds.
     measured_ahead_seconds: Option<u64>,
     voters: usize,
     answered: usize,
     is_issuing_stopped: bool,
-    /// The clock of each server that answered.
+    /// The clock of each server that responded.
     servers: Vec<ServerClockEntry>,
 }
 
@@ -45,7 +46,7 @@ struct ClockEntry {
 struct ServerClockEntry {
     node_name: String,
     time: String,
-    /// Whether it is more than 5 s from what those of a majority show.
+    /// Whether this clock differs by more than 5 s from the clocks of the majority.
     is_wrong: bool,
 }
 
@@ -77,16 +78,16 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
 
 /// `PUT /v1/carrack/clock/set-back`
 pub(crate) async fn set_back(call: Call) -> Result<Response, HttpError> {
-    Fields::of_body("setting the log's time back", &call.body)?.finish()?;
+    Fields::of_body("the request to set the cluster time back", &call.body)?.finish()?;
     let clocks = call.edge.context.replica.voters_clocks().await;
     let Some(agreed) = clocks.agreed else {
         return Err(HttpError::Conflict(format!(
-            "the log's time stays: the clocks of a majority of all {} voters must agree within 5 s, and {} answered; look at the clocks of \
-             the servers (`timedatectl`), then try again",
+            "cannot set the cluster time back: the clocks of a majority of the {} voters must agree within 5 s, and {} voters responded; check the servers' clocks (`timedatectl`), then try again",
             clocks.voters, clocks.answered
         )));
     };
-    // The leader compares the clocks every few seconds: what it has not recorded yet it would refuse.
+    // The leader compares the clocks every few seconds. The command is rejected until the leader has recorded the
+    // offset, so wait for that.
     let until = Instant::now() + RECORDED_WITHIN;
     loop {
         let state = &call.edge.context.replica.state().state;
@@ -98,6 +99,6 @@ pub(crate) async fn set_back(call: Call) -> Result<Response, HttpError> {
     let set = call.propose(Command::SetTimeBack { clocks: agreed }).await?;
     let applied = call.state_after(set.index).await;
     let applied = applied.unwrap_or_else(|| call.edge.context.replica.state());
-    log::warn!(log_time = %applied.state.now(), "an operator has set the log's time back to the servers' clocks");
+    log::warn!(log_time = %applied.state.now(), "an operator set the cluster time back to match the servers' clocks");
     Ok(call.json(&entry(&applied.state, applied.log_time(), &clocks))?.into_response())
 }

@@ -1,5 +1,6 @@
-//! `GET /v1/agent/metrics`: what `/metrics` shows, in the form in which Consul's agents answer it. Consul's are of the last ten seconds,
-//! these of the time since the start; what a histogram does not know (its least, its greatest, its deviation) is left out.
+//! `GET /v1/agent/metrics`: returns the metrics of `/metrics` in Consul's JSON format. Consul's values cover the last
+//! ten seconds, but these are cumulative since the process started. A sample's minimum, maximum and standard deviation
+//! are omitted, because histograms do not track them.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ struct GaugeEntry {
     labels: Labels,
 }
 
-/// Each increment is one.
+/// A counter in Consul's format. The statistics assume that every increment is 1.
 #[derive(Debug, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct CounterEntry {
@@ -58,7 +59,8 @@ struct SampleEntry {
     labels: Labels,
 }
 
-/// The answer from these metrics: in Consul's form, or with `format=prometheus` as `/metrics`.
+/// Builds the metrics response in Consul's JSON format, or in the format of `/metrics` if the request has
+/// `format=prometheus`.
 pub(crate) fn answer(metrics: &Metrics, now: Timestamp, parameters: &Parameters) -> Result<Response, HttpError> {
     match parameters.text("format") {
         None => {}
@@ -66,13 +68,13 @@ pub(crate) fn answer(metrics: &Metrics, now: Timestamp, parameters: &Parameters)
         Some(other) => {
             let other = Given::new(other);
             return Err(HttpError::BadRequest(format!(
-                "Invalid format `{other}`: leave it out for JSON, or write prometheus"
+                "Invalid format `{other}`: omit the parameter for JSON, or set it to prometheus"
             )));
         }
     }
     let text = metrics_text(metrics, now)?;
     let lines = exposition::lines(&text);
-    let lines = lines.map_err(|line| HttpError::Internal(format!("the metrics cannot be read back: `{line}`")))?;
+    let lines = lines.map_err(|line| HttpError::Internal(format!("cannot parse this line of the encoded metrics: `{line}`")))?;
     Ok(Answer::json(&all(&lines, now), parameters.is_pretty)?.into_response())
 }
 
@@ -109,7 +111,7 @@ fn add(samples: &mut BTreeMap<(String, Labels), SampleEntry>, line: &Line<'_>) {
     entry.mean = if entry.count > 0.0 { entry.sum / entry.count } else { 0.0 };
 }
 
-/// As Go prints a time: `2017-08-08 02:55:10 +0000 UTC`.
+/// Formats a time as Go does, for example `2017-08-08 02:55:10 +0000 UTC`.
 fn in_gos_form(now: Timestamp) -> String {
     let text = Timestamp::from_seconds(now.seconds()).to_string();
     text.replace('T', " ").replace('Z', " +0000 UTC")

@@ -1,4 +1,5 @@
-//! The other datacenters: listed, removed, and the tokens with which new ones join; in a secondary, how it stands with the primary.
+//! Federation handlers: list and remove datacenters, and create the tokens with which new ones join. In a secondary,
+//! they also report the status of replication from the primary.
 
 pub(crate) mod confirmation;
 mod lost_activation;
@@ -39,10 +40,12 @@ use crate::http::{
     request::context::Call,
 };
 
-/// The most hidden tokens that are shown: a person looks at a few, and mends their cause.
+/// Maximum number of listed global tokens that are shadowed by a local token. A few examples are enough for an operator
+/// to find the cause.
 const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;
 
-/// For how long the primary may be unheard before a server that does not lead calls it a problem: the log is told every half minute.
+/// How long another datacenter may be out of contact before `status` reports a problem. Contact is recorded in the Raft
+/// log only every 30 s, and followers have no other source.
 const SILENT_MAX: Duration = Duration::from_secs(90);
 
 /// `GET /v1/carrack/federation`
@@ -62,7 +65,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&entry)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
-/// When this datacenter last received a message from `other`.
+/// Returns when this datacenter last received a message from `other`.
 fn last_contact(call: &Call, state: &State, other: &Datacenter) -> Option<Timestamp> {
     let recorded = if other.is_primary {
         Table::ALL.iter().map(|table| state.progress(*table).heard_at).max().filter(|at| *at != Timestamp::EPOCH)
@@ -96,7 +99,7 @@ fn datacenter(call: &Call, state: &State, other: &Datacenter) -> DatacenterEntry
     }
 }
 
-/// How this datacenter stands with the primary; `None` in the primary.
+/// Returns this secondary's replication status. Returns `None` in the primary.
 pub(crate) fn secondary(call: &Call, state: &State) -> Option<SecondaryEntry> {
     let primary = state.primary()?.to_string();
     let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= call.now();
@@ -149,70 +152,70 @@ fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> Strea
         reading: progress.cursor.reading.is_some(),
         heard_at: was_heard.then(|| progress.heard_at.to_string()),
         open: known.map(|_| stream.is_some_and(|stream| stream.is_open)),
-        // While nothing is heard nobody knows it.
+        // The lag is unknown while the stream is closed.
         lag: stream.filter(|stream| stream.is_open).map(|stream| stream.lag),
         silent_seconds: stream.and_then(|stream| stream.heard).map(|heard| heard.elapsed().as_secs()),
         trouble: stream.and_then(|stream| stream.trouble.clone()),
     }
 }
 
-/// What a secondary's operator should look at.
+/// Returns the federation problems that `status` reports.
 pub(crate) fn problems(call: &Call, state: &State) -> Vec<String> {
     let Some(entry) = secondary(call, state) else {
         return lost_activation::refusing(state).chain(unheard(state, call.now())).collect();
     };
-    // The other problems follow from this one, and their advice would be wrong.
+    // The other problems are consequences of the removal, and their advice would be wrong.
     if let Some(removal) = call.edge.context.reports().removal() {
         return vec![removal];
     }
     let heard_at = Table::ALL.iter().map(|table| state.progress(*table).heard_at).min().unwrap_or_default();
     let mut silence = silence_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
     if entry.streams.iter().any(|stream| matches!(stream.trouble, Some(StreamError::Wan(WanError::Tls { .. })))) {
-        // The primary is where it was, and the streams' problem names the cause.
+        // A TLS error means that the primary has not moved, and the stream problem already names the cause.
         silence = None;
     }
     let mut problems: Vec<String> = streams_problem(&entry.streams, silence.is_none()).into_iter().collect();
     if entry.refused_roots.is_some() {
         problems.extend(entry.refused_roots);
     } else if let Some(reason) = entry.unstood.filter(|_| problems.is_empty()) {
-        problems.push(format!("the primary does not know where this datacenter is with the roots: {reason}"));
+        problems.push(format!("cannot report this datacenter's root status to the primary: {reason}"));
     }
     problems.extend(silence);
     for unsigned in entry.unsigned_issuers {
-        problems.push(format!("the primary has not signed an issuer of {}: {}", unsigned.node_name, unsigned.reason));
+        problems.push(format!("the primary has not signed an issuer for {}: {}", unsigned.node_name, unsigned.reason));
     }
     if let Some(reason) = entry.unannounced {
-        problems.push(format!("the primary does not know where this datacenter is now: {reason}"));
+        problems.push(format!("cannot report this datacenter's current addresses to the primary: {reason}"));
     }
     problems.extend(hidden_problem(&entry.hidden_tokens, state.hidden_tokens().count()));
     problems
 }
 
-/// When the log was told last that the primary was heard, and what brings it back where it has gone elsewhere. `leader`: another server
-/// that leads, and knows more.
+/// Returns a problem if the last recorded contact with the primary is too old, with advice in case the primary has
+/// moved. `leader` names the leader if it is another server, because the leader knows the cause.
 fn silence_problem(now: Timestamp, heard_at: Timestamp, primary: &str, leader: Option<&str>) -> Option<String> {
     let is_silent = heard_at != Timestamp::EPOCH && now.since(heard_at) >= SILENT_MAX;
-    let leader = leader.map_or_else(String::new, |leader| format!(": server {leader}, which leads, knows why"));
+    let leader = leader.map_or_else(String::new, |leader| format!("; the leader, server {leader}, can report the cause"));
     is_silent.then(|| format!("the last contact with the primary `{primary}` was at {heard_at}{leader}. {MOVED}"))
 }
 
-/// What brings the primary back where it has gone elsewhere.
-const MOVED: &str = "If all of its servers have moved or were replaced since, start those of this datacenter with `--server-address \
-                     HOST[:8503]`, the address of one of them";
+/// Advice for reconnecting to a primary whose servers have all changed address.
+const MOVED: &str = "If all of the primary's servers have moved or been replaced, restart this datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
 
-/// In the primary: the datacenters that should tell every 20 s where they are, and do not.
+/// Returns, in the primary, one problem for each secondary that has stopped sending its status, which is due every 20
+/// s.
 fn unheard(state: &State, now: Timestamp) -> Vec<String> {
     let Some(here) = state.members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
     let others = state.datacenters();
     others.filter_map(|other| unheard_problem(now, heard_at(state, other), &other.name, here)).collect()
 }
 
-/// When a datacenter told the primary last where it is.
+/// Returns when a secondary last reported its status to the primary, or when it joined if it never has.
 fn heard_at(state: &State, other: &Datacenter) -> Timestamp {
     state.standing_of(&other.name).map_or(other.joined_at, |heard| heard.heard_at)
 }
 
-/// In the primary: the other datacenters, and how long ago each was heard.
+/// Returns, in the primary, each secondary and the time since its last status report.
 pub(crate) fn unheard_datacenters(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
     let others = state.datacenters().filter(move |_| state.primary().is_none());
     others.map(move |other| (&other.name, now.since(heard_at(state, other))))
@@ -221,15 +224,13 @@ pub(crate) fn unheard_datacenters(state: &State, now: Timestamp) -> impl Iterato
 fn unheard_problem(now: Timestamp, heard_at: Timestamp, name: &Name, here: &str) -> Option<String> {
     (now.since(heard_at) >= SILENT_MAX).then(|| {
         format!(
-            "the last contact with datacenter `{name}` was at {heard_at}: its servers are off, cut off, or do not find this datacenter, or \
-             `carrack status` there names another reason. If all servers here have moved or were replaced since, start those of `{name}` with \
-             `--server-address {here}`"
+            "the last contact with datacenter `{name}` was at {heard_at}. Its servers may be down, partitioned, or unable to find this datacenter; run `carrack status` there for the cause. If all servers in this datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {here}`"
         )
     })
 }
 
-/// One problem, however many streams have it: most of what ends one ends all. `may_have_moved`: whether to say what helps if no server of
-/// the primary is where it was.
+/// Combines the errors of all replication streams into one problem, because most failures affect every stream.
+/// `may_have_moved` enables the advice for a primary whose servers have all changed address.
 fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<String> {
     let mut tables: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for stream in streams {
@@ -245,16 +246,14 @@ fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<Stri
         true => format!(". {MOVED}"),
         false => String::new(),
     };
-    (!told.is_empty()).then(|| format!("tables of the primary are not followed: {}{next}", told.join("; ")))
+    (!told.is_empty()).then(|| format!("replication from the primary is failing for these tables: {}{next}", told.join("; ")))
 }
 
 fn hidden_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<String> {
     let first = hidden.first()?;
     let HiddenTokenEntry { accessor, local } = first;
     Some(format!(
-        "tokens of the primary that are not honoured here: {count}; {accessor} has the accessor id or the secret of the local token {local}, \
-         which goes on (`carrack federation show` lists {shown} of them): delete the local one, or make the primary's anew, with another \
-         accessor id and another secret",
+        "global tokens from the primary that this datacenter ignores: {count}. For example, {accessor} has the same accessor ID or secret as the local token {local}, which stays valid (`carrack federation show` lists {shown} such tokens). Delete the local token, or recreate the primary's token with another accessor ID and another secret",
         shown = hidden.len()
     ))
 }
@@ -270,14 +269,14 @@ struct FederationTokenEntry<'a> {
 
 /// `PUT /v1/carrack/federation/token`
 pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the federation token", &call.body)?;
+    let mut fields = Fields::of_body("the federation token request", &call.body)?;
     let name = fields.some_text("Datacenter")?;
     let ttl: Duration = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     let external =
         ExternalAddresses { grpc: fields.texts("ExternalAddresses")?, wan: fields.texts("ExternalWanAddresses")? };
     fields.finish()?;
     let name = name.ok_or_else(|| {
-        HttpError::BadRequest("Datacenter is missing: a federation token is for one datacenter".into())
+        HttpError::BadRequest("Datacenter is missing: a federation token must name the datacenter that it is for".into())
     })?;
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     call.committed_view().await?;

@@ -1,5 +1,5 @@
-//! For monitoring: whether the process runs, whether it can issue, and its metrics. Without quorum, and but for Consul's form of the
-//! metrics without token.
+//! Monitoring endpoints for liveness, readiness and metrics. None of them needs a quorum, and only the Consul-format
+//! metrics need a token.
 
 use axum::{body::Body, http::StatusCode, response::Response};
 use carrack_authority::{State, root::Ca, time::Timestamp};
@@ -18,18 +18,18 @@ use carrack_daemon::server::{
 use super::{consul_metrics, federation::unheard_datacenters, replica_status::Standing};
 use crate::http::{error::HttpError, request::context::Call, response::Answer, state::Edge};
 
-/// What people read.
+/// The media type of plain-text responses.
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What the listener for monitoring serves.
+/// The paths that the monitoring listener serves.
 pub(crate) const PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 
-/// `GET /livez`: the process answers.
+/// `GET /livez`: succeeds whenever the process can respond.
 pub(crate) async fn live(_call: Call) -> Result<Response, HttpError> {
     Ok(Answer::of(TEXT, Body::from("ok\n")).into_response())
 }
 
-/// `GET /readyz`: 503 with the reasons until this server can issue.
+/// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates.
 pub(crate) async fn ready(call: Call) -> Result<Response, HttpError> {
     let reasons = reasons(&call.edge.context, &call.edge.context.replica.state().state);
     if reasons.is_empty() {
@@ -51,7 +51,7 @@ pub(crate) async fn agent_metrics(call: Call) -> Result<Response, HttpError> {
     consul_metrics::answer(&call.edge.context.metrics, call.now(), &call.parameters)
 }
 
-/// Shows what is read only when somebody looks.
+/// Updates the gauges that are computed only when metrics are scraped.
 fn show(edge: &Edge) {
     let agents = &edge.context.agents;
     let (context, metrics) = (&edge.context, &edge.context.metrics);
@@ -71,20 +71,20 @@ fn show(edge: &Edge) {
     edge.leaves.show();
 }
 
-/// Metrics in the form that was asked for.
+/// Builds the metrics response in the requested exposition format.
 pub(crate) fn metrics_answer(metrics: &Metrics, now: Timestamp, form: Form) -> Result<Response, HttpError> {
     let (media_type, text) = form.of(metrics_text(metrics, now)?);
     Ok(Answer::of(media_type, text).into_response())
 }
 
 pub(crate) fn metrics_text(metrics: &Metrics, now: Timestamp) -> Result<String, HttpError> {
-    metrics.encode(now).map_err(|error| HttpError::Internal(format!("the metrics cannot be written: {error}")))
+    metrics.encode(now).map_err(|error| HttpError::Internal(format!("cannot encode the metrics: {error}")))
 }
 
-/// Why this server cannot issue now; none: it can.
+/// Returns the reasons why this server cannot issue certificates now. The list is empty if it can.
 pub(crate) fn reasons(context: &Context, state: &State) -> Vec<String> {
     let standing = Standing::of(&context.replica);
-    // What else is wrong follows from this.
+    // Any other problem would be a consequence of this one, so report it alone.
     if let Some(refusal) = context.replica.refusal() {
         return vec![refusal];
     }
@@ -93,7 +93,7 @@ pub(crate) fn reasons(context: &Context, state: &State) -> Vec<String> {
     }
     let mut reasons = Vec::new();
     if state.cluster().is_none() {
-        reasons.push("the datacenter has not begun: this server has no state yet".into());
+        reasons.push("the datacenter is not initialized yet: this server has no state".into());
     }
     if standing.leader.is_none() {
         reasons.push("no leader is known: a majority of the servers must be reachable".into());
@@ -104,9 +104,9 @@ pub(crate) fn reasons(context: &Context, state: &State) -> Vec<String> {
     let (now, most) = (context.replica.log_time(), context.halt_staleness_max);
     if let Some(since) = context.halt_seen.look(state.is_halted(), now) {
         let primary = state.primary().filter(|_| state.is_primary_halted());
-        let there = primary.map_or_else(String::new, |primary| format!(" in the primary, {primary}, which halted it"));
+        let there = primary.map_or_else(String::new, |primary| format!(" in the primary datacenter, {primary}, where it was halted"));
         reasons.push(format!(
-            "issuing is halted (since {since} or earlier); an operator resumes it with `carrack ca unhalt`{there}"
+            "issuing is halted (since {since} or earlier); an operator can resume it with `carrack ca unhalt`{there}"
         ));
     }
     reasons.extend(halt_unknown(state, now, most).filter(|_| state.cluster().is_some() && !state.is_halted()));

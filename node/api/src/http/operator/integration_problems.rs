@@ -1,4 +1,5 @@
-//! Problems for `status` that concern other systems: service meshes, Kubernetes reviewer tokens and federated trust bundles.
+//! Problems that `status` reports about external systems: service meshes, Kubernetes reviewer tokens and federated
+//! trust bundles.
 
 use carrack_authority::{State, login::KUBERNETES};
 use carrack_integrations::auth::kubernetes::settings::Settings;
@@ -21,7 +22,7 @@ pub(crate) fn list(call: &Call, state: &State) -> Vec<String> {
     problems.extend(state.federated_bundles().filter_map(|bundle| {
         let error = context.bundle_troubles.of(bundle)?;
         let effect =
-            if bundle.document.is_empty() { "its SVIDs are not trusted yet" } else { "the previous one stays in use" };
+            if bundle.document.is_empty() { "its SVIDs are not trusted yet" } else { "the previous bundle stays in use" };
         Some(format!(
             "the bundle of the trust domain {} cannot be refreshed, so {effect}: {error}",
             bundle.trust_domain

@@ -1,4 +1,4 @@
-//! The servers of the datacenter: listed, removed, and the tokens with which new ones join.
+//! Handlers that list and remove this datacenter's servers, and create the tokens with which new servers join.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ use crate::http::{
     request::context::{Call, View},
 };
 
-/// How long the answer waits for a removal, which the leader carries out step by step.
+/// How long a removal request waits for the leader to complete the removal, which takes several steps.
 const REMOVAL_WITHIN: Duration = Duration::from_secs(15);
 
-/// The servers, by id.
+/// Returns the servers, ordered by node ID.
 pub(crate) fn entries(state: &State, standing: &Standing) -> Vec<MemberEntry> {
     state.members().map(|member| entry(state, member, standing)).collect()
 }
@@ -52,14 +52,15 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
-/// `DELETE /v1/carrack/members/<name or id>`: `true` when the server is removed; 202 and a sentence while it is not.
+/// `DELETE /v1/carrack/members/<name or id>`: removes a server. Responds with `true` once the removal is complete, or
+/// with status 202 and an explanation if it is still pending.
 pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let node = meant(&view, call.text())?;
     let is_asked_for = view.state().member(node).is_none_or(|member| member.is_leaving);
     if !is_asked_for && let Some(reason) = held(&call, node).await {
         let name = raft::name(view.state(), node);
-        return Err(HttpError::Conflict(format!("{name} is not removed, keep it running: {reason}")));
+        return Err(HttpError::Conflict(format!("cannot remove {name}; keep it running: {reason}")));
     }
     call.propose(Command::RequestRemoval { node }).await?;
     if is_gone_in_time(&call, node).await? {
@@ -67,15 +68,14 @@ pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
     }
     let name = raft::name(view.state(), node);
     let reason = held(&call, node).await;
-    let reason = reason.unwrap_or_else(|| "`carrack status` on the leader says what it waits for".into());
+    let reason = reason.unwrap_or_else(|| "run `carrack status` on the leader to see what blocks the removal".into());
     let text = format!(
-        "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues by itself; `carrack members list` shows \
-         {name} until it is done"
+        "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues automatically; `carrack members list` shows {name} until it is complete"
     );
     Ok(call.json(&text)?.with_status(StatusCode::ACCEPTED).into_response())
 }
 
-/// Why the datacenter cannot do without a server now.
+/// Returns the reason why removing `node` is unsafe now, or `None` if it is safe.
 async fn held(call: &Call, node: NodeId) -> Option<String> {
     let replica = &call.edge.context.replica;
     let voters = replica.subscribe().borrow().membership.voters.clone();
@@ -86,7 +86,7 @@ async fn held(call: &Call, node: NodeId) -> Option<String> {
     Staying::without(node, &replica.state().state, &voters, |voter| answering.contains(voter)).hold()
 }
 
-/// The server of this name, or else of this id. One that was removed is found too: removing it again is done.
+/// Finds a server by name, or else by node ID. The ID of a removed server is also accepted, so removal is idempotent.
 fn meant(view: &View, text: &str) -> Result<NodeId, HttpError> {
     let state = view.state();
     if let Some(member) = state.members().find(|member| member.name.as_str() == text) {
@@ -94,7 +94,7 @@ fn meant(view: &View, text: &str) -> Result<NodeId, HttpError> {
     }
     let by_id = text.parse().ok().map(NodeId);
     let by_id = by_id.filter(|node| state.member(*node).is_some() || state.removed_member(*node).is_some());
-    by_id.ok_or_else(|| HttpError::NotFound("no server has this name or id: see `carrack members list`".into()))
+    by_id.ok_or_else(|| HttpError::NotFound("no server has this name or id; run `carrack members list` to see the servers".into()))
 }
 
 async fn is_gone_in_time(call: &Call, node: NodeId) -> Result<bool, HttpError> {
@@ -124,12 +124,12 @@ struct JoinTokenEntry<'a> {
 
 /// `PUT /v1/carrack/join-token`
 pub(crate) async fn make_join_token(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the join token", &call.body)?;
+    let mut fields = Fields::of_body("the join token request", &call.body)?;
     let name = fields.some_text("NodeName")?;
     let ttl = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     fields.finish()?;
     let name =
-        name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: a join token is for one server".into()))?;
+        name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: a join token must name the server that it is for".into()))?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let maker = call.committed_view().await?.caller.accessor();
     let made = create_join_token(&call.edge.context, name, ttl, maker).await;
@@ -137,7 +137,7 @@ pub(crate) async fn make_join_token(call: Call) -> Result<Response, HttpError> {
     let accessor = maker.map(|maker| maker.to_string()).unwrap_or_default();
     log::warn!(
         node = %Given::new(token.node_name.as_str()), %expires_at, accessor,
-        "a join token was made: its holder can join as this server, and receives the keys of the CA"
+        "created a join token; its holder can join as this server and will receive the CA's keys"
     );
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack server --join {}", *text));

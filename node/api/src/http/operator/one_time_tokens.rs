@@ -1,4 +1,4 @@
-//! The one-time tokens that nobody has used yet: listed without their secrets, and deleted.
+//! Handlers that list unused one-time tokens (without their secrets) and delete them.
 
 use axum::response::Response;
 use carrack_authority::{Command, WatchKey, state::UnusedToken};
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::http::{error::HttpError, request::context::Call};
 
-/// The bytes of a digest that name a token: enough for all that there can be.
+/// Number of digest bytes in a token's ID. This is enough to distinguish the maximum number of unused tokens.
 const ID_BYTES: usize = 8;
 
 #[derive(Serialize)]
@@ -17,13 +17,14 @@ struct UnusedTokenEntry {
     id: String,
     /// `join`, `federation` or `agent`.
     kind: &'static str,
-    /// The server, datacenter or host that may join with it.
+    /// The server, datacenter or host that may join with the token.
     name: String,
     expires_at: String,
     create_index: u64,
 }
 
-/// What a token is called here. It says nothing of the secret: it is the beginning of a digest of random bytes.
+/// Returns a token's public ID. The ID is a prefix of the digest of the random secret, so it reveals nothing about the
+/// secret.
 fn id(token: &UnusedToken) -> String {
     token.secret.0[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -48,11 +49,11 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let found = view.state().unused_tokens().find(|token| id(token) == call.text());
     let found = found.ok_or_else(|| {
-        let text = "no unused token has this ID: `carrack token list` shows those that are there";
+        let text = "no unused token has this ID; run `carrack token list` to see the unused tokens";
         HttpError::NotFound(text.into())
     })?;
     let (kind, name) = (found.joiner, &found.name);
-    log::info!(kind = kind.token(), %name, accessor = view.caller.accessor().map(log::display), "an unused token is deleted");
+    log::info!(kind = kind.token(), %name, accessor = view.caller.accessor().map(log::display), "deleting an unused one-time token");
     call.propose(Command::DeleteUnusedToken { secret: found.secret }).await?;
     call.yes()
 }

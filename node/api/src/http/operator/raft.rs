@@ -1,4 +1,4 @@
-//! Who leads and who votes, in Consul's forms.
+//! Consul-compatible handlers that report the Raft leader, the voters and the cluster members.
 
 use axum::response::Response;
 use carrack_authority::{State, id::NodeId, member::Member};
@@ -11,10 +11,10 @@ use super::{
 };
 use crate::http::{error::HttpError, request::context::Call};
 
-/// Consul's Raft protocol version: the one of every Consul that clients know.
+/// The Raft protocol version to report. All Consul releases that clients support use version 3.
 const RAFT_PROTOCOL: &str = "3";
 
-/// `GET /v1/status/leader`: the address, or an empty text.
+/// `GET /v1/status/leader`: returns the leader's address, or an empty string if no leader is known.
 pub(crate) async fn leader(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let standing = Standing::of(&call.edge.context.replica);
@@ -22,7 +22,7 @@ pub(crate) async fn leader(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&address)?.into_response())
 }
 
-/// `GET /v1/status/peers`: the addresses of the voters.
+/// `GET /v1/status/peers`: returns the addresses of the voters.
 pub(crate) async fn peers(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let standing = Standing::of(&call.edge.context.replica);
@@ -30,7 +30,7 @@ pub(crate) async fn peers(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&addresses)?.into_response())
 }
 
-/// `GET /v1/catalog/datacenters`: their names, this one first.
+/// `GET /v1/catalog/datacenters`: returns the datacenter names, with the local one first.
 pub(crate) async fn datacenters(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let own = view.state().cluster().map(|cluster| cluster.datacenter.to_string());
@@ -39,7 +39,8 @@ pub(crate) async fn datacenters(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&names)?.into_response())
 }
 
-/// `GET /v1/agent/members`: the servers that the caller may read, as clients of Consul look for them. Agents are at `/v1/carrack/agents`.
+/// `GET /v1/agent/members`: returns the servers that the caller may read, in the format that Consul clients expect.
+/// Agents are listed at `/v1/carrack/agents`.
 pub(crate) async fn gossip_members(call: Call) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let (state, standing) = (view.state(), Standing::of(&call.edge.context.replica));
@@ -50,7 +51,8 @@ pub(crate) async fn gossip_members(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&members)?.into_response())
 }
 
-/// A server as Consul's gossip has it; `own` is this one. Which release another one runs, only that one knows.
+/// Converts a server to a Consul gossip member. Only the local server (`own`) gets a `build` tag, because the versions
+/// of other servers are unknown.
 pub(crate) fn about(member: &Member, state: &State, standing: &Standing, own: NodeId) -> AboutMember {
     let datacenter = state.cluster().map(|cluster| cluster.datacenter.to_string()).unwrap_or_default();
     let status = match standing.is_reachable(member.node) {
@@ -100,7 +102,7 @@ pub(crate) async fn raft_configuration(call: Call) -> Result<Response, HttpError
     Ok(call.json(&configuration)?.with_freshness(view.freshness).into_response())
 }
 
-/// The name of the server that leads, if it is another one.
+/// Returns the leader's name, unless this server is the leader or no leader is known.
 pub(crate) fn leader_elsewhere(call: &Call, state: &State) -> Option<String> {
     let leader = call.edge.context.replica.subscribe().borrow().leader;
     leader.filter(|leader| *leader != call.edge.context.identity.node).map(|leader| name(state, leader))

@@ -1,4 +1,4 @@
-//! What this server's replica tells about itself, in the terms of the answers that show it.
+//! A summary of the local Raft replica's status, in the form that API responses need.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,48 +8,49 @@ use std::{
 use carrack_authority::id::NodeId;
 use carrack_raft::{Replica, Role, Transfer};
 
-/// A server that answered within this time is reachable: some heartbeats, and a pause of a busy machine.
+/// A server counts as reachable if it responded within this time. The value allows for several heartbeats and a pause
+/// on a busy machine.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// One moment of a replica.
+/// The status of the local Raft replica at one point in time.
 #[derive(Clone, Debug)]
 pub(crate) struct Standing {
-    /// This server.
+    /// This server's node ID.
     pub(crate) node: NodeId,
-    /// What it does.
+    /// This server's Raft role.
     pub(crate) role: Role,
-    /// The term that it knows.
+    /// The current term, as known to this server.
     pub(crate) term: u64,
-    /// Who leads, if it was heard lately; a leader whom no majority hears leads nobody.
+    /// The leader, if this server had recent contact with it. A leader that has lost contact with a majority does not
+    /// count.
     pub(crate) leader: Option<NodeId>,
-    /// Who votes.
     pub(crate) voters: BTreeSet<NodeId>,
-    /// Who receives the log without a vote.
+    /// The non-voting members, which only receive the log.
     pub(crate) learners: BTreeSet<NodeId>,
-    /// Where the log says that each server is.
+    /// Each server's address, from the Raft membership configuration.
     pub(crate) addresses: BTreeMap<NodeId, String>,
-    /// Whether the leader's clock is set; known on the leader.
+    /// Whether the leader has initialized its cluster clock. Meaningful only on the leader.
     pub(crate) is_clock_ready: bool,
-    /// The last entry of the log here.
+    /// Index of the last entry in the local log.
     pub(crate) last_log: u64,
-    /// The last entry that is known to be committed.
+    /// Index of the last entry that is known to be committed.
     pub(crate) committed: u64,
-    /// The last entry that was applied.
+    /// Index of the last applied entry.
     pub(crate) applied: u64,
-    /// The last entry of the newest snapshot.
+    /// Index of the last entry in the newest snapshot.
     pub(crate) snapshot: u64,
-    /// On the leader: how many entries each other server lacks.
+    /// On the leader: how many log entries each other server is behind.
     pub(crate) lags: BTreeMap<NodeId, u64>,
-    /// On the leader: how long ago each other server answered.
+    /// On the leader: the time since each other server last responded.
     pub(crate) answered: BTreeMap<NodeId, Option<Duration>>,
-    /// The snapshots that go to other servers.
+    /// Snapshot transfers to other servers.
     pub(crate) sending: BTreeMap<NodeId, Transfer>,
-    /// Those that come from other servers.
+    /// Snapshot transfers from other servers.
     pub(crate) receiving: BTreeMap<NodeId, Transfer>,
 }
 
 impl Standing {
-    /// The replica at this moment.
+    /// Captures the replica's current status.
     pub(crate) fn of(replica: &Replica) -> Self {
         let status = replica.status();
         let leadership = status.leadership;
@@ -73,12 +74,11 @@ impl Standing {
         }
     }
 
-    /// Whether this server leads.
     pub(crate) fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
-    /// This server's role.
+    /// Returns the name of this server's role.
     pub(crate) fn role(&self) -> &'static str {
         match self.role {
             Role::Leader => "leader",
@@ -89,7 +89,7 @@ impl Standing {
         }
     }
 
-    /// The role of any server, as far as this one knows.
+    /// Returns the name of any server's role, as known to this server.
     pub(crate) fn role_of(&self, node: NodeId) -> &'static str {
         if self.leader == Some(node) {
             "leader"
@@ -102,7 +102,7 @@ impl Standing {
         }
     }
 
-    /// The last entry that a server has, as far as this one knows.
+    /// Returns the index of a server's last log entry, if this server knows it.
     pub(crate) fn last_index_of(&self, node: NodeId) -> Option<u64> {
         if node == self.node {
             return Some(self.last_log);
@@ -110,7 +110,8 @@ impl Standing {
         self.lags.get(&node).map(|lag| self.last_log.saturating_sub(*lag))
     }
 
-    /// Whether a server answers, as far as this one knows: each knows it of itself, the leader of all.
+    /// Returns whether a server is reachable, or `None` if that is unknown. Only the leader knows this for other
+    /// servers.
     pub(crate) fn is_reachable(&self, node: NodeId) -> Option<bool> {
         if node == self.node {
             return Some(true);
@@ -118,7 +119,7 @@ impl Standing {
         self.answered.get(&node).map(|answered| answered.is_some_and(|ago| ago <= ANSWERS_WITHIN))
     }
 
-    /// How many entries a server lacks, as far as this one knows.
+    /// Returns how many log entries a server is behind the leader, if this server knows it.
     pub(crate) fn lag_of(&self, node: NodeId) -> Option<u64> {
         if self.is_leader() && node == self.node { Some(0) } else { self.lags.get(&node).copied() }
     }

@@ -1,4 +1,5 @@
-//! The snapshots that are on their way to or from this server: how a server that joined, or was away for long, catches up.
+//! Reports the Raft snapshot transfers to and from this server. A server catches up from a snapshot when it joins or
+//! after a long outage.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use carrack_raft::Transfer;
 use super::{raft, replica_status::Standing};
 use crate::http::bodies::status::SnapshotTransfer;
 
-/// Those that are sent, then those that are received.
+/// Returns the outgoing transfers, followed by the incoming ones.
 pub(crate) fn entries(state: &State, standing: &Standing) -> Vec<SnapshotTransfer> {
     let own = standing.node;
     let sent = all(&standing.sending).map(|(to, transfer)| entry(state, own, to, transfer));

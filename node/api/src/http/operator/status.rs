@@ -1,4 +1,5 @@
-//! Everything that an operator looks at first, from this server's own state: it needs no quorum.
+//! `GET /v1/carrack/status`: the server's status overview and list of problems. It uses only local state and needs no
+//! quorum.
 
 use std::sync::Arc;
 
@@ -37,9 +38,10 @@ use crate::http::{
     request::context::Call,
 };
 
-/// With more of them the cause is one: the network, or the servers.
+/// Maximum number of overdue agents that are listed individually. If there are more, they probably share a cause in the
+/// network or the servers.
 const OVERDUE_AGENTS_SHOWN: usize = 5;
-/// The tasks whose troubles are not the CA's.
+/// The background tasks for logins. Their errors are not reported as CA errors.
 const LOGINS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
 
 /// `GET /v1/carrack/status`
@@ -54,7 +56,7 @@ fn status(call: &Call, state: &State) -> Status {
     let leader = standing.leader.map(|node| Leader { node_id: node.0, node_name: raft::name(state, node) });
     let issuances = state.issuances();
     let mut troubles = call.edge.context.troubles.list();
-    // It is tried again after a pause, and a leader may have been elected meanwhile.
+    // Drop a stale "no leader" error. The task retries only after a pause, and a leader may have been elected since.
     troubles.retain(|(task, _)| *task != leaderless::NAME || standing.leader.is_none());
     let problems = problems(call, state, &standing, &troubles);
     Status {
@@ -91,7 +93,7 @@ fn status(call: &Call, state: &State) -> Status {
 fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'static str, String)]) -> Vec<String> {
     let context = &call.edge.context;
     let mut problems: Vec<String> = health::reasons(context, state);
-    // What it knows of the others is of before.
+    // A removed server's knowledge of the other servers is out of date.
     if context.removal().is_some() {
         return problems;
     }
@@ -124,13 +126,13 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     problems.extend(twins(call, state));
     problems.extend(overdue_agents(call));
     problems.extend(integration_problems::list(call, state));
-    // In the primary, `stalled_rotation` has reported this error.
+    // In the primary, `stalled_rotation` has already reported the rotation task's error.
     let troubles = troubles.iter().filter(|(task, _)| *task != ROTATE || state.primary().is_some());
     problems.extend(troubles.map(|(task, text)| format!("{task}: {text}")));
     problems
 }
 
-/// Reports an anonymous token that lets any client take over the CA, or a namespace.
+/// Returns a problem if the anonymous token's permissions let any client take over the CA or a namespace.
 fn privileged_anonymous_token(state: &State) -> Option<String> {
     let accessor = AccessorId::ANONYMOUS;
     let authorizer = state.authorizer(state.acl().token(accessor, Timestamp::EPOCH)?);
@@ -147,55 +149,53 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
     })
 }
 
-/// The servers that do not answer this one. Without a leader none can be removed, and the others may need what it has.
+/// Returns one problem for each server that does not respond to this server. Removal is suggested only if there is a
+/// leader. Without one, no server can be removed, and the cluster may need the unreachable server's data.
 fn silent(call: &Call, state: &State, has_leader: bool) -> Vec<String> {
     let silent = call.edge.context.silence.lasting(call.now()).into_iter();
     let tell = |(node, since)| {
         let name = &state.member(node)?.name;
         if let Some(not_after) = call.edge.context.outdated(node) {
             return Some(format!(
-                "server {name} shows a certificate that expired at {not_after}, and has had another one since: it runs from an old copy of its \
-                 data directory, and the others refuse it; {}",
+                "server {name} presents a certificate that expired at {not_after}, although it has since been issued a newer one. It runs from an old copy of its data directory, so the other servers reject it; {}",
                 rejoin(node)
             ));
         }
         let next = match has_leader {
-            true => format!("; if it is lost for good, `carrack members remove {name}`, and join another one"),
+            true => format!("; if it is permanently lost, run `carrack members remove {name}` and join a replacement server"),
             false => String::new(),
         };
         Some(format!(
-            "server {name} has not answered this one since {since}: start it, or see what is between them{next}"
+            "server {name} has not responded to this server since {since}; start it, or check the network between the two servers{next}"
         ))
     };
     silent.filter_map(tell).collect()
 }
 
-/// The agents of which two processes run.
+/// Returns one problem for each cloned agent, that is, each agent key that two processes use.
 fn twins(call: &Call, state: &State) -> Vec<String> {
     let twins = call.edge.context.agents.twin_agents().into_iter();
     let tell = |twins: TwinAgents| {
         let node = &state.agent_of_key(&twins.public_key)?.node;
         let (one, other) = twins.addresses;
         Some(format!(
-            "two processes run with the key of the agent `{node}`, at {one} and {other}: the data directory of one is a copy. There, stop the \
-             agent, empty its data directory, and join it under a name of its own (`carrack token agent --node NAME`)"
+            "two processes run with the key of the agent `{node}`, at {one} and {other}, so one of them has a copy of the other's data directory. On the host with the copy, stop the agent, empty its data directory, and join it under a unique name (`carrack token agent --node NAME`)"
         ))
     };
     twins.filter_map(tell).collect()
 }
 
-/// The agents that renew nothing any more, the first of them by name.
+/// Returns problems for the agents that have stopped renewing their own certificates. Only the first few are named.
 fn overdue_agents(call: &Call) -> Vec<String> {
     let overdue = call.edge.context.overdue_agents.lasting(call.now());
     let tell = |agent: &Overdue| {
         let Overdue { node, until } = agent;
         let own = match until {
-            Some(until) => format!("has not renewed its own certificate, which ends at {until}"),
-            None => "has no valid certificate any more".into(),
+            Some(until) => format!("has not renewed its own certificate, which expires at {until}"),
+            None => "no longer has a valid certificate".into(),
         };
         format!(
-            "the agent `{node}` {own}: nobody renews the leaves that it keeps for the workloads of its host. See whether it runs, and what its log \
-             says; if the host is gone, `carrack agent remove {node}`"
+            "the agent `{node}` {own}, so the certificates of its host's workloads are not being renewed either. Check that the agent is running, and read its log; if the host no longer exists, run `carrack agent remove {node}`"
         )
     };
     let more = overdue.len().saturating_sub(OVERDUE_AGENTS_SHOWN);
@@ -203,25 +203,27 @@ fn overdue_agents(call: &Call) -> Vec<String> {
     overdue.iter().take(OVERDUE_AGENTS_SHOWN).map(tell).chain(more).collect()
 }
 
-/// On a server that does not lead: those that are to be removed and are not yet. The leader says why.
+/// Returns, on a server that is not the leader, one problem for each server whose removal is pending. The leader
+/// reports the reason itself.
 fn leaving(standing: &Standing, state: &State) -> Vec<String> {
     let leader = standing.leader.filter(|leader| *leader != standing.node);
     let leader = leader
-        .map_or_else(|| "the leader".into(), |leader| format!("server {}, which leads,", raft::name(state, leader)));
+        .map_or_else(|| "the leader".into(), |leader| format!("the leader, server {},", raft::name(state, leader)));
     let leaving = state.members().filter(|member| member.is_leaving && !standing.is_leader());
     let tell = |member: &Arc<Member>| {
-        format!("{} is to be removed and is not yet, keep it running: {leader} knows what that waits for", member.name)
+        format!("the removal of {} is still pending, so keep it running; {leader} can report what blocks the removal", member.name)
     };
     leaving.map(tell).collect()
 }
 
-/// The servers that this one refuses.
+/// Returns one problem for each server that this server refuses as a Raft peer.
 fn refused(call: &Call, state: &State) -> Vec<String> {
     let refused = call.edge.context.replica.refused().into_iter();
     refused.filter_map(|(node, why)| Some(format!("{}: {why}", state.member(node)?.name))).collect()
 }
 
-/// The servers without free space, while the others go on without it: with more of them nothing new is taken, which is told elsewhere.
+/// Returns one problem for each server that is low on disk space while the cluster can still accept writes. If so many
+/// servers are low that writes are rejected, that is reported elsewhere.
 fn lacking(call: &Call, state: &State) -> Vec<String> {
     let replica = &call.edge.context.replica;
     if replica.lack().is_some() {
@@ -232,36 +234,36 @@ fn lacking(call: &Call, state: &State) -> Vec<String> {
     let tell = |(member, lack): (&Arc<Member>, String)| {
         if let Some((_, since)) = silent.iter().find(|(node, _)| *node == member.node) {
             return format!(
-                "{} has been silent since {since}, and what it said last is: {lack}; see that there is free space before it starts again",
+                "{} has been unreachable since {since}, and its last report was: {lack}; make sure that it has free space before it starts again",
                 member.name
             );
         }
         format!(
-            "{}: {lack}; free space there, or give the file system more, before that server ends for want of it",
+            "{}: {lack}; free space on that server, or enlarge its file system, before it runs out of space and exits",
             member.name
         )
     };
     lacking.map(tell).collect()
 }
 
-/// The certificates whose end is near because nobody has renewed them.
+/// Returns one problem for each CA or server certificate that is expired or close to expiry because it was not renewed.
 fn overdue(state: &State, now: Timestamp) -> Vec<String> {
     let overdue = watched_certificates(state).into_iter().filter_map(|certificate| {
         let over = match ExpiryAlarm::of(&certificate, now)? {
             ExpiryAlarm::Due => return None,
-            ExpiryAlarm::Late => "more than 80 % of its life is over",
-            ExpiryAlarm::Critical => "more than 95 % of its life is over",
-            ExpiryAlarm::Ended => "it has ended",
+            ExpiryAlarm::Late => "more than 80 % of its lifetime has passed",
+            ExpiryAlarm::Critical => "more than 95 % of its lifetime has passed",
+            ExpiryAlarm::Ended => "it has expired",
         };
         let WatchedCertificate { kind, id, server, not_after, .. } = certificate;
         let of_server = server.map(|server| format!(" of server {server}")).unwrap_or_default();
         let next = match kind {
             CertificateKind::Issuer if state.primary().is_some() => {
-                "it is renewed at half life by the primary: `carrack federation show` says why it was not"
+                "the primary should have renewed it at half its lifetime; run `carrack federation show` to see why it did not"
             }
-            CertificateKind::Issuer => "it is renewed at half life by the leader, whose log says why it was not",
-            CertificateKind::Server => "that server renews it at half life, and its log says why it did not",
-            CertificateKind::Root => "`carrack ca rotate` in the primary replaces it",
+            CertificateKind::Issuer => "the leader should have renewed it at half its lifetime; check the leader's log to see why it did not",
+            CertificateKind::Server => "that server should have renewed it at half its lifetime; check the server's log to see why it did not",
+            CertificateKind::Root => "replace it by running `carrack ca rotate` in the primary",
             CertificateKind::ServerRoot => {
                 "check the servers' clocks, then replace it with `carrack ca rotate --server-ca`"
             }
@@ -285,14 +287,14 @@ fn bundle(state: &State) -> BundleStatus {
     BundleStatus { revision: state.bundle_revision().0, servers: state.members().map(entry).collect() }
 }
 
-/// The agents of a server that go on with an older bundle.
+/// Returns a problem if any of a server's agents still use an outdated trust bundle.
 fn lagging(state: &State, member: &Member, now: Timestamp) -> Option<String> {
     let told = state.acknowledgement(member.node).filter(|told| told.lagging.count > 0)?;
     let named: Vec<_> = told.lagging.named.iter().map(ToString::to_string).collect();
     let more = told.lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     Some(format!(
-        "agents of server {} have not taken over bundle {}, as it said {} ago: {}{more}; look at their logs, and at `carrack agent cache` on their hosts",
+        "agents of server {} have not applied trust bundle revision {} (reported {} ago): {}{more}; check their logs, and run `carrack agent cache` on their hosts",
         member.name,
         state.bundle_revision(),
         readable(now.since(told.told_at)),

@@ -1,4 +1,5 @@
-//! The end of an upgrade: the feature level, who supports a higher one, and the raise.
+//! Handlers that report the feature level and the servers that do not support the newest one, and that finish an
+//! upgrade by raising the level.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -13,7 +14,7 @@ use crate::http::{
     request::context::Call,
 };
 
-/// The upgrade that is under way, if one is.
+/// Returns the status of the upgrade in progress, if any.
 pub(crate) fn under_way(state: &State) -> Option<UpgradeStatus> {
     let upgrade = upgrade(state);
     upgrade.is_under_way().then(|| entry(&upgrade))
@@ -37,7 +38,7 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
 
 /// `PUT /v1/carrack/upgrade/finish`
 pub(crate) async fn finish(call: Call) -> Result<Response, HttpError> {
-    Fields::of_body("the end of an upgrade", &call.body)?.finish()?;
+    Fields::of_body("the request to finish the upgrade", &call.body)?.finish()?;
     let view = call.committed_view().await?;
     let now = upgrade(view.state());
     if !now.older.is_empty() {
@@ -55,7 +56,7 @@ pub(crate) async fn finish(call: Call) -> Result<Response, HttpError> {
 fn in_the_way(upgrade: &Upgrade) -> String {
     let older: Vec<String> = upgrade.older.iter().map(|(name, level)| format!("{name} ({level})")).collect();
     format!(
-        "the feature level stays {}: these servers do not support {} yet: {}; install a newer carrack there, or remove a server that is gone with `carrack members remove`",
+        "cannot raise the feature level from {} to {}, because these servers do not support it yet: {}; upgrade carrack on them, or remove a server that no longer exists with `carrack members remove`",
         upgrade.level,
         upgrade.newest,
         older.join(", ")

@@ -1,5 +1,6 @@
-//! Who asks, and whether he may: each route names the right that it needs, and the answer is decided on one version of the
-//! state. A name is read once, and the right is looked at on what was read. Consul's sentences, because its clients match on them.
+//! Authenticates and authorizes HTTP requests. Each route declares the permission that it requires, and the check runs
+//! against a single version of the state. A name in the path is parsed once, and the permission is checked on the
+//! parsed value. Error messages use Consul's wording, because Consul clients match on it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,12 +18,12 @@ use subtle::ConstantTimeEq;
 use super::parameters::{Parameters, PresentedSecret};
 use crate::http::{error::HttpError, intention::parties::party};
 
-/// What a route asks of its callers.
+/// The permission that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
-    /// Nothing: the answer is public, and no token is looked at.
+    /// No permission. The route is public and ignores any token.
     Public,
-    /// To have a token that is valid; what it may do is decided on what the request names.
+    /// Any valid token. The handler authorizes it against the resources that the request names.
     AnyToken,
     /// `service:write` on the service that the path names.
     ServiceWrite,
@@ -38,20 +39,21 @@ pub enum Right {
     AclRead,
     /// `acl:write` in the namespace `default`.
     AclWrite,
-    /// `acl:read` in the namespace that the request is about.
+    /// `acl:read` in the request's namespace.
     AclReadWithin,
-    /// `acl:write` in the namespace that the request is about.
+    /// `acl:write` in the request's namespace.
     AclWriteWithin,
     /// `namespace:read` on the namespace that the path names.
     NamespaceRead,
     /// `namespace:write` on the namespace that the path names.
     NamespaceWrite,
-    /// `agent:read` on the machine that is asked.
+    /// `agent:read` on the node that receives the request.
     AgentRead,
 }
 
 impl Right {
-    /// The right as Consul's sentences name it; `None`: nothing in particular is needed.
+    /// Returns the permission's name as it appears in Consul's error messages, or `None` if the route requires no
+    /// specific permission.
     pub const fn permission(self) -> Option<&'static str> {
         match self {
             Self::Public | Self::AnyToken => None,
@@ -69,23 +71,22 @@ impl Right {
     }
 }
 
-/// The variable part of a path, read once: what the right is looked at on is what the handler works on.
+/// The parsed path variable. It is parsed only once, so the permission check and the handler use the same value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Variable {
-    /// The path has none.
+    /// The path has no variable.
     None,
-    /// A service.
     Service(Name),
-    /// The destination of intentions.
+    /// An intention destination.
     Destination(Party),
-    /// A namespace.
     Namespace(Name),
-    /// An id or a name on which no right depends.
+    /// An ID or name that the route's permission does not depend on.
     Text(String),
 }
 
 impl Variable {
-    /// Reads the text of a path, as the right of its route needs it. A name lies in the request's namespace where it says no other.
+    /// Parses a path variable as the type that the route's permission applies to. An unqualified name belongs to the
+    /// request's namespace.
     pub fn read(right: Right, text: Option<&str>, namespace: &Name) -> Result<Self, HttpError> {
         let Some(text) = text else { return Ok(Self::None) };
         match right {
@@ -100,12 +101,13 @@ impl Variable {
     }
 }
 
-/// The service of a path. It has no slash, not an escaped one either: its namespace is named beside it.
+/// Parses a service name from a path. The name must not contain a slash, even an escaped one, because the namespace is
+/// passed separately.
 pub(crate) fn service_of_path(text: &str) -> Result<Name, HttpError> {
     Name::parse("service", text).map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
-/// The service that a text names, in a namespace where it says no other.
+/// Parses a service name. An unqualified name belongs to `namespace`.
 pub(crate) fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> {
     let name = match text.contains('/') {
         true => Name::parse_service(what, text),
@@ -114,10 +116,10 @@ pub(crate) fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, 
     name.map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
-/// A right on what it is on. Only names that were read can be asked about.
+/// A permission on a specific resource. Resources are identified by parsed names, never by raw text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need<'a> {
-    /// To have a token that is valid.
+    /// Any valid token.
     AnyToken,
     /// `service:read`
     ServiceRead(&'a Name),
@@ -133,20 +135,21 @@ pub enum Need<'a> {
     OperatorWrite,
     /// `acl:read` in a namespace.
     AclRead(&'a Name),
-    /// `acl:read` in any namespace: the list has what lies in those where the caller has it.
+    /// `acl:read` in at least one namespace. A listing includes only the namespaces in which the caller has that
+    /// permission.
     AclReadSomewhere,
     /// `acl:write` in a namespace.
     AclWrite(&'a Name),
-    /// To see a namespace.
+    /// Permission to read a namespace.
     NamespaceRead(&'a Name),
-    /// To make, change and delete a namespace.
+    /// Permission to create, update and delete a namespace.
     NamespaceWrite(&'a Name),
     /// `agent:read`
     AgentRead(&'a Name),
 }
 
 impl<'a> Need<'a> {
-    /// What a route needs; `None`: it is public.
+    /// Returns the permission that a route requires for this path variable, or `None` if the route is public.
     fn of(
         right: Right,
         variable: &'a Variable,
@@ -176,12 +179,12 @@ impl<'a> Need<'a> {
                 | Right::NamespaceWrite,
                 _,
             ) => {
-                return Err(HttpError::Internal("the path does not name what its right is on".into()));
+                return Err(HttpError::Internal("the path does not name the resource that the route's permission applies to".into()));
             }
         }))
     }
 
-    /// The right as Consul's sentences name it, and what it is on.
+    /// Returns the permission's name as it appears in Consul's error messages, and the resource that it applies to.
     fn words(self) -> (&'static str, Option<&'a str>) {
         match self {
             Self::AnyToken => ("", None),
@@ -218,15 +221,15 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// Refuses a token that lacks it.
+    /// Returns an error if the token lacks this permission.
     pub fn check(self, accessor: AccessorId, authorizer: &Authorizer) -> Result<(), HttpError> {
         if self.is_given(authorizer) { Ok(()) } else { Err(self.refusal(Some((accessor, authorizer)))) }
     }
 
-    /// The refusal of a token, or of whoever showed none.
+    /// Builds the permission-denied error for a token, or for an anonymous caller if `token` is `None`.
     fn refusal(self, token: Option<(AccessorId, &Authorizer)>) -> HttpError {
         if self == Self::AnyToken {
-            return HttpError::PermissionDenied("anonymous token: this request needs a token".into());
+            return HttpError::PermissionDenied("anonymous token: this request requires a token".into());
         }
         let who = match token {
             None | Some((AccessorId::ANONYMOUS, _)) => "anonymous token".into(),
@@ -243,33 +246,36 @@ impl<'a> Need<'a> {
     }
 }
 
-/// Who asks.
+/// The authenticated sender of a request.
 #[derive(Clone, Debug)]
 pub enum Caller {
-    /// Nobody showed a token, and the anonymous token has no rights.
+    /// The request has no token, and the anonymous token has no permissions.
     Anonymous,
-    /// The token that belongs to the secret; the anonymous one, if it has rights and nobody showed another.
+    /// The token that matches the presented secret. If the request has no secret, this is the anonymous token, provided
+    /// that it has permissions.
     Token(Arc<Token>),
 }
 
 impl Caller {
-    /// Finds out who asks. A secret that is nobody's is an error, not the anonymous token.
+    /// Authenticates the caller. An unknown secret is an error; it does not fall back to the anonymous token.
     pub fn identify(secret: Option<&PresentedSecret>, state: &State, now: Timestamp) -> Result<Self, HttpError> {
         let Some(secret) = secret else {
             let anonymous = state.acl().token(AccessorId::ANONYMOUS, now);
-            // Once it was written it stays there, also without a policy.
+            // Once written, the anonymous token stays in the state even if it has no policy, so check that it grants
+            // something.
             let anonymous = anonymous.filter(|token| state.authorizer(token).allows_something());
             return Ok(anonymous.map_or(Self::Anonymous, |token| Self::Token(token.clone())));
         };
         let secret = secret.as_uuid().filter(|secret| !secret.is_nil()).ok_or(HttpError::AclNotFound)?;
         let digest = secret_digest(&secret);
         let token = state.acl().token_of_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
-        // The lookup's time depends on the digest, which nobody can choose; the last word is in constant time.
+        // The lookup time depends only on the digest, which an attacker cannot choose. The final comparison is
+        // constant-time.
         let is_equal = bool::from(token.secret.0.ct_eq(&digest.0));
         if is_equal { Ok(Self::Token(token.clone())) } else { Err(HttpError::AclNotFound) }
     }
 
-    /// Refuses who lacks the right.
+    /// Returns an error if the caller lacks the permission.
     pub fn expect(&self, need: Need<'_>, state: &State) -> Result<(), HttpError> {
         match self {
             Self::Anonymous => Err(need.refusal(None)),
@@ -277,7 +283,7 @@ impl Caller {
         }
     }
 
-    /// The token, where the route asks for one.
+    /// Returns the caller's token, or an error if the caller is anonymous.
     pub fn token(&self) -> Result<&Arc<Token>, HttpError> {
         match self {
             Self::Anonymous => Err(Need::AnyToken.refusal(None)),
@@ -285,7 +291,7 @@ impl Caller {
         }
     }
 
-    /// The token's public id.
+    /// Returns the accessor ID (the public identifier) of the caller's token.
     pub fn accessor(&self) -> Option<AccessorId> {
         match self {
             Self::Anonymous => None,
@@ -294,7 +300,7 @@ impl Caller {
     }
 }
 
-/// The namespace that a request is about: the one that it names, else that of the caller's token.
+/// Returns the request's namespace: the one that the request names, or else that of the caller's token.
 pub(crate) fn namespace_of(parameters: &Parameters, state: &State, now: Timestamp) -> Name {
     let of_token = || {
         let secret = parameters.secret.as_ref()?.as_uuid()?;
@@ -304,19 +310,20 @@ pub(crate) fn namespace_of(parameters: &Parameters, state: &State, now: Timestam
     parameters.namespace.clone().or_else(of_token).unwrap_or_else(Name::default_namespace)
 }
 
-/// Where and when a right is looked at, and how old what is known of the primary's tokens may be then.
+/// The inputs to a permission check that come from the node rather than from the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment<'a> {
-    /// The name of the machine that is asked.
+    /// The name of the node that received the request.
     pub node: &'a Name,
-    /// The log's time.
+    /// The current cluster time.
     pub now: Timestamp,
-    /// How long ago a secondary may have heard the primary; `None`: any time.
+    /// How long a secondary datacenter keeps accepting replicated tokens after its last contact with the primary.
+    /// `None` means no limit.
     pub token_staleness_max: Option<Duration>,
 }
 
 impl Right {
-    /// Finds out who asks and refuses who lacks this right.
+    /// Authenticates the caller, and returns an error if the caller lacks this permission.
     pub fn check(
         self,
         parameters: &Parameters,

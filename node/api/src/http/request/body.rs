@@ -1,4 +1,4 @@
-//! Bodies are read whole, up to a bound and for a bounded time, before anything of them is parsed.
+//! Reads request bodies. A body is buffered completely, within a size limit and a timeout, before any of it is parsed.
 
 use std::time::Duration;
 
@@ -12,18 +12,20 @@ use tokio::time::timeout;
 
 use crate::http::error::HttpError;
 
-/// The longest body of most routes.
+/// Default size limit for a request body.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
-/// The longest body that holds a policy: its rules alone may have 64 KiB, and JSON escapes quotes.
+/// Size limit for a request body that contains a policy. The rules alone can be 64 KiB, and JSON escaping adds to that.
 pub const POLICY_BODY_BYTES_MAX: usize = 96 * 1024;
-/// The longest body that holds a config entry. It may be passed on to another datacenter, whose requests have at most 256 KiB.
+/// Size limit for a request body that contains a config entry. The body may be forwarded to another datacenter, and
+/// forwarded requests are limited to 256 KiB.
 pub const CONFIG_ENTRY_BODY_BYTES_MAX: usize = 240 * 1024;
-/// The longest body that holds one intention: a row has up to 64 KiB, and JSON escapes quotes.
+/// Size limit for a request body that contains one intention. An intention can be 64 KiB, and JSON escaping adds to
+/// that.
 pub const INTENTION_BODY_BYTES_MAX: usize = 128 * 1024;
-/// How long a body may take: the longest one needs about as much at 200 kbit/s.
+/// Timeout for reading a request body. The largest allowed body takes about this long at 200 kbit/s.
 const BODY_WITHIN: Duration = Duration::from_secs(10);
 
-/// Reads a body of at most `bytes_max`.
+/// Reads a request body of at most `bytes_max` bytes.
 pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<Bytes, HttpError> {
     let announced = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if announced.is_some_and(|announced| announced > bytes_max as u64) {
@@ -39,7 +41,7 @@ async fn collect(body: Body, bytes_max: usize) -> Result<Bytes, HttpError> {
     let mut stream = body.into_data_stream();
     let mut collected = BytesMut::new();
     while let Some(part) = stream.next().await {
-        let part = part.map_err(|_| HttpError::BadRequest("the body broke off".into()))?;
+        let part = part.map_err(|_| HttpError::BadRequest("the request body was cut off before it was complete".into()))?;
         if collected.len() + part.len() > bytes_max {
             return Err(HttpError::BodyTooLarge { bytes_max });
         }

@@ -1,5 +1,5 @@
-//! One request on its way through a handler: what it says, and the version of the state that it is answered from. Every
-//! version that a handler sees was checked for the caller's token and right, also after a blocking query woke up.
+//! The per-request context that handlers use to read the state and propose commands. The caller's token and permission
+//! are checked against every version of the state that a handler sees, including after a blocking query wakes up.
 
 use std::{
     collections::BTreeMap,
@@ -32,15 +32,15 @@ use crate::http::{
     state::Edge,
 };
 
-/// How long a read waits for a leader's confirmation: Consul's `rpc_hold_timeout`.
+/// How long a linearizable read waits for the leader's confirmation. Matches Consul's `rpc_hold_timeout`.
 const READ_WITHIN: Duration = Duration::from_secs(7);
-/// How long a write waits for its outcome: as above.
+/// How long a write waits for its outcome. Matches Consul's `rpc_hold_timeout`.
 const WRITE_WITHIN: Duration = Duration::from_secs(7);
 
-/// What answers a request.
+/// A route's request handler.
 pub(crate) type Handler = fn(Call) -> BoxFuture<'static, Result<Response, HttpError>>;
 
-/// Selects the part of a body that may leave for another datacenter.
+/// A function that returns the part of a request body that may be forwarded to another datacenter.
 pub(crate) type PassedOn = fn(&[u8]) -> Result<Bytes, HttpError>;
 
 /// How a route treats `?ns=` and `X-Consul-Namespace`.
@@ -48,84 +48,79 @@ pub(crate) type PassedOn = fn(&[u8]) -> Result<Bytes, HttpError>;
 pub enum NamespaceUse {
     /// The namespace selects the objects that the route reads or writes.
     Scoped,
-    /// Any namespace is accepted, because the result is right for all of them: the route reads data that they share, or the request
-    /// identifies its object in full. Consul's clients send their configured namespace with every request.
+    /// Any namespace is accepted, because the result is correct for all of them: the route reads shared data, or the
+    /// request fully identifies its object. Consul clients send their configured namespace with every request.
     Independent,
-    /// A namespace other than `default` is refused, because the route would act outside of it.
+    /// A namespace other than `default` is rejected, because the route would act outside that namespace.
     Refused,
 }
 
-/// One method of one path.
+/// An entry in the route table, for one combination of HTTP method and path.
 pub struct Route {
-    /// The method.
     pub method: Method,
-    /// The path; a part in braces is variable.
+    /// The path pattern. A segment in braces is a variable.
     pub path: &'static str,
-    /// What the caller must be allowed to do.
+    /// The permission that the caller must have.
     pub right: Right,
-    /// Rights on resources that the query or the body names: the handler checks them.
+    /// The permissions that the handler checks on resources named in the query or body.
     pub named: &'static [&'static str],
-    /// The longest body that is read.
+    /// Size limit for the request body, in bytes.
     pub body_bytes_max: usize,
-    /// Whether another datacenter may answer it. A question about one machine is answered there.
+    /// Whether the request can be forwarded to another datacenter. False for routes that report on the receiving node.
     pub is_forwardable: bool,
-    /// The table of the primary that it may write.
+    /// The replicated table, owned by the primary datacenter, that the route may write.
     pub table: Option<Table>,
     /// Whether a secondary forwards the request to the primary when only the primary can handle it.
     pub falls_back_to_primary: bool,
-    /// How it treats the request's namespace.
+    /// How the route treats the request's namespace.
     pub namespace_use: NamespaceUse,
-    /// The part of a body that may leave for another datacenter; `None`: all of it.
+    /// Selects the part of the body that may be forwarded to another datacenter. If `None`, the whole body is
+    /// forwarded.
     pub passed_on: Option<PassedOn>,
-    /// The fields of its rows, by which `?filter=` chooses among them: `Policies.Name` is that of each in the list `Policies`.
+    /// The row fields that `?filter=` can select on. For example, `Policies.Name` is the `Name` of each element of the
+    /// list `Policies`.
     pub rows: &'static [&'static str],
-    /// Whether it is one of Vault's, whose clients have headers and errors of their own.
+    /// Whether the route belongs to the Vault-compatible API, which has its own headers and error format.
     pub is_vaults: bool,
-    /// What answers.
     pub handler: Handler,
 }
 
-/// A request that was admitted to its route.
+/// The context of a request that passed its route's admission checks.
 pub struct Call {
-    /// The server's edge.
+    /// The state that this server's HTTP listeners share.
     pub edge: Arc<Edge>,
-    /// Which route.
     pub route: &'static Route,
-    /// Who is at the other end of the connection, if it is known.
+    /// The peer address of the connection, if known.
     pub peer: Option<SocketAddr>,
-    /// What the request says beside path and body.
+    /// The options from the query string and headers.
     pub parameters: Parameters,
-    /// The last variable part of the path.
+    /// The last variable in the path.
     pub variable: Variable,
-    /// The body.
     pub body: Bytes,
 }
 
-/// One version of the state, and the caller as he stands in it.
+/// One version of the replicated state, with the caller as authenticated against that version.
 pub struct View {
-    /// The version.
     pub applied: Arc<AppliedState>,
-    /// Who asks.
     pub caller: Caller,
-    /// How fresh it is.
+    /// The consistency mode and staleness of this version.
     pub freshness: Freshness,
     /// The namespace that the request names explicitly.
     scope: Option<Name>,
 }
 
 impl View {
-    /// The state.
     pub fn state(&self) -> &State {
         &self.applied.state
     }
 
-    /// The caller's token.
+    /// Returns the caller's token, or an error if the caller is anonymous.
     pub fn token(&self) -> Result<&Arc<Token>, HttpError> {
         self.caller.token()
     }
 
-    /// Whether this request may read, or write, the tokens, policies and roles of a namespace: the caller has the permission there, and the
-    /// request does not name another namespace.
+    /// Returns whether this request may read (or write, if `is_written`) the tokens, policies and roles of a namespace.
+    /// The caller must have the permission in that namespace, and the request must not name a different one.
     pub fn may_acl(&self, namespace: &str, is_written: bool) -> bool {
         let Ok(name) = Name::parse_namespace(namespace) else { return false };
         if self.scope.as_ref().is_some_and(|scope| *scope != name) {
@@ -136,16 +131,16 @@ impl View {
     }
 }
 
-/// The namespaces whose content a list shall have, and the caller may see.
+/// A filter for the namespaces in a list response. It includes the requested namespaces that the caller may read.
 pub struct ListedNamespaces<'a> {
     only: Option<Name>,
     view: &'a View,
-    /// Whether the caller may see the content of those that were asked about.
+    /// Caches, for each namespace checked so far, whether the caller may read its objects.
     seen: Mutex<BTreeMap<String, bool>>,
 }
 
 impl ListedNamespaces<'_> {
-    /// Whether the list has what lies in this one.
+    /// Returns whether the list includes the objects in `namespace`.
     pub fn has(&self, namespace: &str) -> bool {
         if let Some(only) = &self.only {
             return only.as_str() == namespace;
@@ -159,19 +154,20 @@ impl ListedNamespaces<'_> {
         may
     }
 
-    /// Whether something was left out since the caller may not see it.
+    /// Returns whether any namespace was omitted because the caller may not read it.
     pub fn is_filtered(&self) -> bool {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).values().any(|may| !may)
     }
 
-    /// The one other than `default` that the list is about alone: its content is found without a look at that of all others.
+    /// Returns the namespace if the list covers exactly one and it is not `default`. Its objects can then be looked up
+    /// without scanning all other namespaces.
     pub fn single(&self) -> Option<&Name> {
         self.only.as_ref().filter(|only| !only.is_default())
     }
 }
 
 impl Call {
-    /// The variable part of a path on which no right depends.
+    /// Returns the path variable as text, for routes whose permission does not depend on it.
     pub fn text(&self) -> &str {
         match &self.variable {
             Variable::Text(text) => text,
@@ -179,62 +175,62 @@ impl Call {
         }
     }
 
-    /// The same as a name.
+    /// Parses the path variable as a name.
     pub fn name(&self, what: &str) -> Result<Name, HttpError> {
         Name::parse(what, self.text()).map_err(|error| HttpError::BadRequest(error.to_string()))
     }
 
-    /// The namespace that the path names, on which the caller has the route's right.
+    /// Returns the namespace in the path. The route's permission has been checked on it.
     pub fn named_namespace(&self) -> Result<&Name, HttpError> {
         match &self.variable {
             Variable::Namespace(name) => Ok(name),
-            _ => Err(HttpError::Internal("the path names no namespace".into())),
+            _ => Err(HttpError::Internal("the path does not name a namespace".into())),
         }
     }
 
-    /// The namespace that the request is about, which is a single one.
+    /// Returns the request's namespace, or an error if the request specifies `*`.
     pub fn namespace(&self) -> Result<Name, HttpError> {
         self.parameters.single_namespace().map(|_| self.listed_namespace())
     }
 
-    /// The namespace that a list is about, unless it is about all.
+    /// Returns the namespace that a list request covers. Not meaningful if the request lists all namespaces.
     pub fn listed_namespace(&self) -> Name {
         self.parameters.namespace.clone().unwrap_or_else(Name::default_namespace)
     }
 
-    /// The namespaces whose content a list shall have.
+    /// Returns the namespace filter for a list response.
     pub fn listed<'a>(&self, view: &'a View) -> ListedNamespaces<'a> {
         let only = (!self.parameters.is_of_every_namespace).then(|| self.listed_namespace());
         ListedNamespaces { only, view, seen: Mutex::default() }
     }
 
-    /// The service that the path names, on which the caller has the route's right.
+    /// Returns the service in the path. The route's permission has been checked on it.
     pub fn service(&self) -> Result<&Name, HttpError> {
         match &self.variable {
             Variable::Service(service) => Ok(service),
-            _ => Err(HttpError::Internal("the path names no service".into())),
+            _ => Err(HttpError::Internal("the path does not name a service".into())),
         }
     }
 
-    /// The destination that the path names, on which the caller has the route's right.
+    /// Returns the intention destination in the path. The route's permission has been checked on it.
     pub fn destination(&self) -> Result<&Party, HttpError> {
         match &self.variable {
             Variable::Destination(destination) => Ok(destination),
-            _ => Err(HttpError::Internal("the path names no destination".into())),
+            _ => Err(HttpError::Internal("the path does not name a destination".into())),
         }
     }
 
-    /// The log's time.
+    /// Returns the current cluster time.
     pub fn now(&self) -> Timestamp {
         self.edge.context.replica.log_time()
     }
 
-    /// A version of the state as fresh as the request asks for.
+    /// Reads the state with the consistency mode that the request specifies.
     pub async fn view(&self) -> Result<View, HttpError> {
         self.view_as(self.parameters.consistency).await
     }
 
-    /// The state as this server has applied it: needs no quorum.
+    /// Reads the state that this server has applied. Does not need a quorum.
     pub fn local_view(&self) -> Result<View, HttpError> {
         let view = self.checked(self.edge.context.replica.state(), Consistency::Stale)?;
         self.parameters
@@ -242,7 +238,7 @@ impl Call {
         Ok(view)
     }
 
-    /// The committed state, whatever the request asks for: what a write is decided on.
+    /// Reads the committed state, even if the request allows a stale read. Writes must be based on this view.
     pub async fn committed_view(&self) -> Result<View, HttpError> {
         let consistency = match self.parameters.consistency {
             Consistency::Stale => Consistency::Default,
@@ -254,7 +250,8 @@ impl Call {
     async fn view_as(&self, consistency: Consistency) -> Result<View, HttpError> {
         let replica = &self.edge.context.replica;
         if consistency == Consistency::Stale {
-            // A leader writes at least its clock every 10 s: what was applied last tells how old the state may be.
+            // The leader writes at least a clock entry every 10 s, so the time since the last applied entry bounds the
+            // staleness.
             let applied = replica.state();
             let age = applied.published_at.elapsed();
             if self.parameters.max_stale.is_none_or(|most| age <= most) {
@@ -267,7 +264,8 @@ impl Call {
         self.checked(applied, consistency)
     }
 
-    /// A place among the requests without a token: they take none of the others'.
+    /// Acquires a permit if the request has no token. Anonymous requests have their own limit, so they cannot starve
+    /// authenticated ones.
     fn anonymous_place<'a>(&self, places: &'a Semaphore) -> Result<Option<SemaphorePermit<'a>>, HttpError> {
         let is_anonymous = self.parameters.secret.is_none();
         let place = is_anonymous.then(|| places.try_acquire()).transpose();
@@ -289,7 +287,8 @@ impl Call {
         Freshness { consistency, is_leader_known, last_contact: applied.published_at.elapsed() }
     }
 
-    /// Answers from a table: at once, or with an index when the table changed after it, or when the wait is over.
+    /// Responds with JSON built from a table. A blocking query first waits until the table changes after the query's
+    /// index, or until its wait time elapses.
     pub async fn read<T: Serialize>(
         &self,
         key: WatchKey,
@@ -300,12 +299,13 @@ impl Call {
         Ok(answer.into_response())
     }
 
-    /// The view that answers a request about a table, and the table's index in it.
+    /// Runs a possibly blocking query on one table. Returns the view to respond from and the table's index in that
+    /// view.
     pub async fn watched(&self, key: WatchKey) -> Result<(View, u64), HttpError> {
         self.watched_any(&[key]).await
     }
 
-    /// The same about several tables: a change in any of them is one.
+    /// Like [`Self::watched`], but wakes up when any of several tables changes.
     pub async fn watched_any(&self, keys: &[WatchKey]) -> Result<(View, u64), HttpError> {
         let deadline = Instant::now() + self.wait();
         loop {
@@ -314,7 +314,8 @@ impl Call {
                 return Ok((view, index));
             }
             let Some(applied) = self.sleep_until_change(&view, keys, deadline).await? else { continue };
-            // What this server has applied is committed: a change in it needs no leader's word again, from each of a herd.
+            // Applied entries are already committed, so skip a second linearizable read. Otherwise every woken query
+            // would contact the leader at once.
             let view = self.checked(applied, view.freshness.consistency)?;
             let index = last_change(view.state(), keys);
             if index > self.parameters.index {
@@ -329,7 +330,8 @@ impl Call {
         (is_new || Instant::now() >= deadline).then_some(index)
     }
 
-    /// Sleeps until one of the tables changes, and answers the version in which it did; or until the caller's token changes.
+    /// Waits until one of the tables changes, and returns the new state. Returns `None` if the caller's token changes
+    /// first.
     async fn sleep_until_change(
         &self,
         view: &View,
@@ -345,19 +347,20 @@ impl Call {
         }
     }
 
-    /// Sleeps until the caller's token changes or ends; for ever if he has none.
+    /// Waits until the caller's token is changed or deleted, or until the deadline. Never completes for an anonymous
+    /// caller.
     pub async fn token_changed(&self, view: &View, deadline: Instant) -> Result<(), HttpError> {
         let Caller::Token(token) = &view.caller else { return std::future::pending().await };
         self.wait_for(WatchKey::Token(token.accessor), token.modified, deadline).await
     }
 
-    /// Sleeps until a table has changed after a revision, or until the deadline.
+    /// Waits until a table changes after revision `after`, or until the deadline.
     pub async fn wait_for(&self, key: WatchKey, after: Revision, deadline: Instant) -> Result<(), HttpError> {
         let changed = self.edge.context.replica.wait_for(key, after, deadline).await;
         changed.map(drop).map_err(of_wait)
     }
 
-    /// How long this request may wait, with its jitter.
+    /// Returns this request's blocking wait time, including jitter.
     pub fn wait(&self) -> Duration {
         self.parameters.waits_with_jitter(&*self.edge.context.entropy)
     }
@@ -379,12 +382,12 @@ impl Call {
         Ok(proposed)
     }
 
-    /// The state after a write of this request; `None` if this server has not seen it in time.
+    /// Waits until this server has applied the log entry at `index`, and returns that state. Returns `None` on timeout.
     pub async fn state_after(&self, index: u64) -> Option<Arc<AppliedState>> {
         self.edge.context.replica.wait_index(index, Instant::now() + READ_WITHIN).await
     }
 
-    /// A value as JSON, indented if the request asks for it; of a list the rows that it asks for.
+    /// Builds a JSON response, applying the request's `?pretty` and `?filter=` options.
     pub fn json<T: Serialize>(&self, value: &T) -> Result<Answer, HttpError> {
         if !self.parameters.has_filter() {
             return Answer::json(value, self.parameters.is_pretty);
@@ -393,13 +396,13 @@ impl Call {
         Answer::json(&self.parameters.filtered(value, self.route.rows), self.parameters.is_pretty)
     }
 
-    /// The answer `true`.
+    /// Returns a response whose JSON body is `true`.
     pub fn yes(&self) -> Result<Response, HttpError> {
         Ok(self.json(&true)?.into_response())
     }
 }
 
-/// The entry that changed one of the tables last.
+/// Returns the index of the latest log entry that changed any of the tables.
 fn last_change(state: &State, keys: &[WatchKey]) -> u64 {
     keys.iter().map(|key| state.modified(key).0).max().unwrap_or_default()
 }
@@ -413,11 +416,11 @@ pub(crate) fn of_read(error: ReadError) -> HttpError {
     }
 }
 
-/// What the log refused, as HTTP has it.
+/// Converts a Raft proposal error to an HTTP error.
 pub(crate) fn of_proposal(error: ProposeError) -> HttpError {
     match error {
         ProposeError::NoLeader => HttpError::NoLeader,
-        ProposeError::OutcomeUnknown => HttpError::OutcomeUnknown("the leader did not answer in time".into()),
+        ProposeError::OutcomeUnknown => HttpError::OutcomeUnknown("the leader did not respond in time".into()),
         ProposeError::Overloaded => HttpError::RateLimited { retry_after: RETRY_AFTER },
         ProposeError::TooLarge { .. } => HttpError::BadRequest(error.to_string()),
         ProposeError::NotLeader => HttpError::Internal(error.to_string()),
@@ -431,5 +434,5 @@ fn of_wait(_: TooManyWatchers) -> HttpError {
 }
 
 fn stopping() -> HttpError {
-    HttpError::Unavailable("this server is stopping; ask another one".into())
+    HttpError::Unavailable("this server is shutting down; retry on another server".into())
 }

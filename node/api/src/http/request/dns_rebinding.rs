@@ -1,5 +1,6 @@
-//! DNS rebinding: a page in a browser on this machine gives its own name this machine's address, and reads here as if that were its own
-//! site. What it asks carries the page's name, which no client of this machine uses.
+//! Protects the loopback listener against DNS rebinding. In this attack, a web page makes its own host name resolve to
+//! this machine, so that a local browser treats the API as same-origin. Such requests carry the page's host name, which
+//! no legitimate local client uses.
 
 use std::net::SocketAddr;
 
@@ -8,8 +9,8 @@ use carrack_authority::redacted::Given;
 
 use crate::http::error::HttpError;
 
-/// Refuses a request without a token that was sent to another name than this machine's: an address, `localhost`, `node` and `configured`
-/// are its own.
+/// Rejects a request without a token if its host name does not belong to this machine. IP addresses, `localhost`,
+/// `node` and the names in `configured` are accepted.
 pub(crate) fn refuse_foreign_name(
     uri: &Uri,
     headers: &HeaderMap,
@@ -26,23 +27,23 @@ pub(crate) fn refuse_foreign_name(
         return Ok(());
     }
     Err(HttpError::PermissionDenied(format!(
-        "a request without a token was sent to `{}`, which is not known as a name of this machine. If it is one, add it to \
-         listen.http_names (`--http-name`); else ask by the address 127.0.0.1",
+        "a request without a token was sent to `{}`, which is not a known host name of this machine. If the name is correct, add it to listen.http_names (`--http-name`); otherwise use the address 127.0.0.1",
         Given::new(host)
     )))
 }
 
-/// Whether the peer is on this machine.
+/// Returns whether the peer has a loopback address.
 pub(crate) fn is_loopback(peer: SocketAddr) -> bool {
     peer.ip().to_canonical().is_loopback()
 }
 
-/// A page in a browser on this machine must not write here, under whatever name it reaches the listener (DNS rebinding).
+/// Rejects writes from web pages, whichever host name they use to reach the listener. This guards against DNS
+/// rebinding.
 pub(crate) fn refuse_web_pages(method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
     if *method == Method::GET || !headers.contains_key(header::ORIGIN) {
         return Ok(());
     }
-    Err(HttpError::PermissionDenied("requests from web pages (those with an `Origin`) may not write".into()))
+    Err(HttpError::PermissionDenied("write requests from web pages (requests with an `Origin` header) are not allowed".into()))
 }
 
 #[cfg(test)]

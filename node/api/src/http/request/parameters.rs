@@ -1,4 +1,5 @@
-//! The query parameters and headers that all of Consul's routes share: consistency, blocking, token, datacenter.
+//! Parses the query parameters and headers that all Consul routes share: consistency mode, blocking queries, token and
+//! datacenter.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -15,45 +16,48 @@ use zeroize::Zeroizing;
 
 use crate::http::error::HttpError;
 
-/// How long a blocking query waits if it does not say.
+/// Wait time of a blocking query that does not set `?wait=`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
-/// How long a blocking query waits at most.
+/// Maximum wait time of a blocking query.
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
-/// A blocking query's wait is lengthened by up to this part of it, so that queries that began together part.
+/// A blocking query's wait time is extended by a random jitter of up to the wait time divided by this value, so that
+/// queries that start together do not time out together.
 const WAIT_JITTER_PART: u32 = 16;
-/// The most parameters: the longest known request has nine.
+/// Maximum number of query parameters. The largest known legitimate request has nine.
 const PARAMETERS_MAX: usize = 64;
-/// The longest query: names and ids are short.
+/// Maximum length of the query string. Legitimate queries contain only short names and IDs.
 const QUERY_BYTES_MAX: usize = 8 * 1024;
-/// The longest secret that is looked at: a UUID has 36 characters.
+/// Maximum length of a presented secret; a longer one is treated as invalid. A UUID has 36 characters.
 const SECRET_BYTES_MAX: usize = 64;
 
-/// The header with the secret for the first management token.
+/// The header that carries the bootstrap secret, which authorizes creating the first management token.
 pub const BOOTSTRAP_SECRET: &str = "x-carrack-bootstrap-secret";
-/// The header with the namespace that a request is about.
+/// The header that names the request's namespace.
 pub const NAMESPACE: HeaderName = HeaderName::from_static("x-consul-namespace");
-/// What proxies add (RFC 7239, RFC 9110 section 7.6.3, and what was there before).
+/// Headers that indicate a proxied request (RFC 7239, RFC 9110 section 7.6.3, and their de facto predecessors).
 const PASSED_ON: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
-/// The parameters that may have several values, as with Consul.
+/// The query parameters that may be repeated with different values, as in Consul.
 const OF_SEVERAL_VALUES: [&str; 3] = ["header", "name", "node-meta"];
-/// Among the fields of rows: whatever name a client has given, as Consul's pages write it.
+/// Wildcard in a filterable field's name that matches any client-defined key. The notation is from Consul's
+/// documentation.
 const ANY_NAME: &str = "<any>";
 
-/// How fresh an answer must be.
+/// The consistency mode of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// As the leader has committed it. Consul's default trusts the leader's lease; here it is a read index as well.
+    /// Reads the state that the leader has committed. Consul's default mode relies on the leader lease, but carrack
+    /// uses a Raft read index here too.
     #[default]
     Default,
-    /// As the leader has committed it, confirmed by a majority.
+    /// Reads the state that the leader has committed, after a quorum has confirmed its leadership.
     Consistent,
-    /// As this server has applied it.
+    /// Reads the state that this server has applied, which may be stale.
     Stale,
 }
 
 impl Consistency {
-    /// Consul's value of `X-Consul-Effective-Consistency`.
+    /// Returns the value for Consul's `X-Consul-Effective-Consistency` header.
     pub const fn effective(self) -> &'static str {
         match self {
             Self::Default => "leader",
@@ -63,7 +67,8 @@ impl Consistency {
     }
 }
 
-/// What a request shows as its token's secret: a UUID, or something that is nobody's. Wiped when dropped, never printed.
+/// The token secret that a request presents. It is not validated and may not be a UUID. It is zeroized on drop and
+/// never printed.
 #[derive(Clone)]
 pub struct PresentedSecret(Zeroizing<String>);
 
@@ -72,7 +77,7 @@ impl PresentedSecret {
         Self(if secret.len() <= SECRET_BYTES_MAX { secret } else { Zeroizing::default() })
     }
 
-    /// The UUID, written with hyphens; anything else is no secret.
+    /// Parses the secret as a hyphenated UUID. Returns `None` for any other text, which cannot be a valid secret.
     pub fn as_uuid(&self) -> Option<Uuid> {
         parse_uuid(&self.0)
     }
@@ -84,53 +89,56 @@ impl fmt::Debug for PresentedSecret {
     }
 }
 
-/// A UUID in its one form with hyphens: braces, URNs and bare digits are refused.
+/// Parses a UUID in hyphenated form only. The braced, URN and unhyphenated forms are rejected.
 pub fn parse_uuid(text: &str) -> Option<Uuid> {
     let is_hyphenated = text.len() == 36 && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
     is_hyphenated.then(|| Uuid::try_parse(text).ok()).flatten()
 }
 
-/// What a request says beside its path and body.
+/// The options that a request passes in its query string and headers.
 #[derive(Clone, Debug, Default)]
 pub struct Parameters {
-    /// Answer when the index is above this one; zero: at once.
+    /// A blocking query returns when the index exceeds this value. Zero means that the request does not block.
     pub index: u64,
-    /// Answer when the content has another hash than this one, whatever its index.
+    /// A blocking query returns when the content hash differs from this value, regardless of the index.
     pub hash: Option<String>,
-    /// How long to wait for that.
+    /// The wait time that the blocking query requested.
     pub wait: Option<Duration>,
-    /// How fresh the answer must be.
+    /// The requested consistency mode.
     pub consistency: Consistency,
-    /// With `stale`: how old the last word of the leader may be.
+    /// For a stale read: the maximum time since the last contact with the leader.
     pub max_stale: Option<Duration>,
-    /// Of what an agent knows: for how long no server may have been heard. The only directive of `Cache-Control` that means something
-    /// here: what is followed needs neither `max-age` nor `must-revalidate`, and Consul too ignores them for it.
+    /// For responses from an agent's cache: the maximum time since the last contact with a server.
+    ///
+    /// This is the only `Cache-Control` directive that has an effect. Data that is refreshed in the background needs
+    /// neither `max-age` nor `must-revalidate`, and Consul also ignores them for such data.
     pub stale_if_error: Option<Duration>,
     /// Whether JSON is indented.
     pub is_pretty: bool,
-    /// The form in which metrics are wanted.
+    /// The requested metrics format.
     pub metrics_form: Form,
-    /// The token.
+    /// The presented token secret.
     pub secret: Option<PresentedSecret>,
-    /// What entitles to the first management token from another machine.
+    /// The secret that authorizes ACL bootstrap from a remote machine.
     pub bootstrap_secret: Option<PresentedSecret>,
-    /// Whether something in between has passed the request on: then the connection says nothing of where its client is.
+    /// Whether a proxy forwarded the request. If so, the peer address does not identify the client's machine.
     pub is_passed_on: bool,
-    /// The namespace that the request is about; `None`: that of the caller's token. Set once he is admitted.
+    /// The request's namespace. `None` means the namespace of the caller's token, which is filled in once the caller is
+    /// authenticated.
     pub namespace: Option<Name>,
     /// The namespace that `?ns=` or `X-Consul-Namespace` names, if any. Unlike `namespace`, it never falls back to the token's.
     pub explicit_namespace: Option<Name>,
-    /// Whether a list is wanted of every namespace that the caller may see.
+    /// Whether the request lists all namespaces that the caller can read (`?ns=*`).
     pub is_of_every_namespace: bool,
-    /// The datacenter that shall answer, if it is another one.
+    /// The target datacenter, if it is not the local one.
     pub other_datacenter: Option<String>,
-    /// Which rows of a list are wanted. Set by [`Self::compile_filter`].
+    /// The filter expression that selects the rows of a list. Set by [`Self::compile_filter`].
     filter: Option<Arc<Expression>>,
     others: Vec<(String, String)>,
 }
 
 impl Parameters {
-    /// Reads query and headers. `datacenter` is ours.
+    /// Parses the query string and headers. `datacenter` is the name of the local datacenter.
     pub fn read(uri: &Uri, headers: &HeaderMap, datacenter: &str) -> Result<Self, HttpError> {
         let bad = |text: &str| HttpError::BadRequest(text.into());
         if uri.query().is_some_and(|query| query.len() > QUERY_BYTES_MAX) {
@@ -167,13 +175,14 @@ impl Parameters {
         Ok(read)
     }
 
-    /// Takes a secret from a header that other clients than Consul's show it in, unless there is one.
+    /// Takes the token secret from a non-Consul header, such as Vault's, unless the request has already presented a
+    /// secret.
     pub(crate) fn show_secret(&mut self, shown: Option<&HeaderValue>) {
         let shown = shown.filter(|value| !value.is_empty() && self.secret.is_none());
         self.secret = self.secret.take().or_else(|| shown.map(secret_text).map(PresentedSecret::of));
     }
 
-    /// `?ns=`, then `X-Consul-Namespace`.
+    /// Reads the namespace from `?ns=`, or else from `X-Consul-Namespace`.
     fn read_namespace(&mut self, headers: &HeaderMap) -> Result<(), HttpError> {
         let of_header = headers.get(NAMESPACE).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
         let Some(text) = self.text("ns").or(of_header).map(str::to_ascii_lowercase) else { return Ok(()) };
@@ -187,7 +196,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// Refuses a parameter with two values where one counts: which of them was meant, only its sender knows.
+    /// Rejects a single-valued parameter that is repeated with different values, because the request is ambiguous.
     fn refuse_repeated(&self) -> Result<(), HttpError> {
         let is_repeated = |place: usize, name: &str, value: &str| {
             let mut earlier = self.others[..place].iter();
@@ -196,23 +205,25 @@ impl Parameters {
         let mut all = self.others.iter().enumerate();
         match all.find(|(place, (name, value))| is_repeated(*place, name, value)) {
             Some((_, (name, _))) => Err(HttpError::BadRequest(format!(
-                "Invalid query parameter: \"{}\" is there twice with different values; leave one",
+                "Invalid query parameter: \"{}\" is repeated with different values; specify it only once",
                 Given::new(name)
             ))),
             None => Ok(()),
         }
     }
 
-    /// The namespace that the request is about, if it names one. `*` is for lists: here it would silently mean that of the token.
+    /// Returns the request's namespace, if it has one. Rejects `*`, which is valid only for lists and would otherwise
+    /// silently select the token's namespace.
     pub fn single_namespace(&self) -> Result<Option<&Name>, HttpError> {
         if self.is_of_every_namespace {
-            let text = "Invalid query parameter: \"ns\" - `*` stands for all namespaces, which can only be listed: name the one that is meant";
+            let text = "Invalid query parameter: \"ns\" - `*` stands for all namespaces and is valid only in list requests; specify a single namespace";
             return Err(HttpError::BadRequest(text.into()));
         }
         Ok(self.namespace.as_ref())
     }
 
-    /// Whether an object in `namespace` is within the request's scope: the request names that namespace, or none.
+    /// Returns whether an object in `namespace` is within the request's scope, which is the case if the request names
+    /// that namespace or no namespace.
     pub fn covers_namespace(&self, namespace: &str) -> bool {
         namespace == "*" || self.explicit_namespace.as_ref().is_none_or(|named| named.as_str() == namespace)
     }
@@ -222,20 +233,20 @@ impl Parameters {
             if let Some(value) = self.text(name).filter(|value| *value != default) {
                 let value = Given::new(value);
                 return Err(HttpError::BadRequest(format!(
-                    "Invalid query parameter: \"{name}\" - `{value}`: partitions and peers are not here"
+                    "Invalid query parameter: \"{name}\" - `{value}`: carrack does not support admin partitions or cluster peering"
                 )));
             }
         }
         Ok(())
     }
 
-    /// Compiles `?filter=` for rows with these fields. This is expensive, so call it only after authorization, unless `fields` is empty: then
-    /// any filter is refused without being parsed.
+    /// Compiles `?filter=` for rows that have the given fields. Compiling is expensive, so call this only after
+    /// authorization. The exception is an empty `fields`, which rejects any filter without parsing it.
     pub fn compile_filter(&mut self, fields: &[&str]) -> Result<(), HttpError> {
         let Some(text) = self.text("filter") else { return Ok(()) };
         let bad = |text: &str| HttpError::BadRequest(format!("Invalid query parameter: \"filter\": {text}"));
         if fields.is_empty() {
-            return Err(bad("this answer is not filtered; leave it out"));
+            return Err(bad("this route does not support filtering; remove the parameter"));
         }
         let filter = Expression::parse(text).map_err(|error| {
             HttpError::BadRequest(format!("Failed to create boolean expression evaluator: {error}"))
@@ -243,18 +254,18 @@ impl Parameters {
         let is_known = |names: &[String]| fields.iter().any(|field| is_of(names, field));
         if let Some((unknown, _)) = filter.tests().into_iter().find(|(names, _)| !is_known(names)) {
             let unknown = Given::new(&unknown.join(".")).to_string();
-            return Err(bad(&format!("Selector \"{unknown}\" is not valid; the rows have {}", fields.join(", "))));
+            return Err(bad(&format!("Selector \"{unknown}\" is not valid; the filterable fields are {}", fields.join(", "))));
         }
         self.filter = Some(Arc::new(filter));
         Ok(())
     }
 
-    /// Whether the request asks for some rows alone.
+    /// Returns whether the request has a filter expression.
     pub const fn has_filter(&self) -> bool {
         self.filter.is_some()
     }
 
-    /// Drops the rows of an answer that are not wanted; `fields` are theirs.
+    /// Removes the rows of a list response that do not match the filter. `fields` lists the rows' filterable fields.
     pub fn filtered(&self, mut answer: Value, fields: &[&str]) -> Value {
         let is_within = |field: &str, list: &str| {
             let inner = field.strip_prefix(list).and_then(|rest| rest.strip_prefix('.'));
@@ -283,7 +294,8 @@ impl Parameters {
         }
     }
 
-    /// `?token=`, then `X-Consul-Token`, then `Authorization: Bearer`; an empty one counts as none, as with Consul.
+    /// Takes the token secret from `?token=`, `X-Consul-Token` or `Authorization: Bearer`, in that order. An empty
+    /// value counts as absent, as in Consul.
     fn take_secret(&mut self, headers: &HeaderMap) -> Option<PresentedSecret> {
         let (tokens, others) = std::mem::take(&mut self.others).into_iter().partition(|(name, _)| name == "token");
         self.others = others;
@@ -295,33 +307,34 @@ impl Parameters {
         of_query.or_else(of_header).or_else(bearer).map(PresentedSecret::of)
     }
 
-    /// How long a blocking query waits; Consul takes `wait=0` for no value.
+    /// Returns the blocking query's wait time. As in Consul, `wait=0` selects the default.
     pub fn waits(&self) -> Duration {
         self.wait.filter(|wait| !wait.is_zero()).unwrap_or(WAIT_DEFAULT)
     }
 
-    /// The same, lengthened by up to `WAIT_JITTER_PART` of it.
+    /// Returns the blocking query's wait time plus a random jitter of up to `1 / WAIT_JITTER_PART` of it.
     pub fn waits_with_jitter(&self, entropy: &dyn Entropy) -> Duration {
         let (wait, mut random) = (self.waits(), [0; 2]);
         entropy.fill(&mut random);
         wait + wait / WAIT_JITTER_PART / u32::from(u16::MAX) * u32::from(u16::from_be_bytes(random))
     }
 
-    /// Whether a blocking query waits no longer, as far as its index says: who asks by hash says nothing by it.
+    /// Returns whether `index` satisfies the blocking query's index condition. Always true for a hash-based query,
+    /// which ignores the index.
     pub fn is_newer(&self, index: u64) -> bool {
         self.hash.is_some() || self.index == 0 || index > self.index
     }
 
-    /// The same by the hash.
+    /// Returns whether `hash` differs from the blocking query's content hash. Always true if the request has no hash.
     pub fn is_other(&self, hash: &str) -> bool {
         self.hash.as_deref().is_none_or(|asked| asked != hash)
     }
 
-    /// Refuses an answer that is staler than the request takes.
+    /// Returns an error if the data is staler than the request's `stale-if-error` directive allows.
     pub fn take_staleness(&self, staleness: Duration, why: impl FnOnce() -> String) -> Result<(), HttpError> {
         match self.stale_if_error {
             Some(most) if staleness > most => Err(HttpError::Unavailable(format!(
-                "what is known here is {} s old, and stale-if-error takes {} s; {}",
+                "the locally cached data is {} s old, but stale-if-error allows only {} s; {}",
                 staleness.as_secs(),
                 most.as_secs(),
                 why()
@@ -330,23 +343,23 @@ impl Parameters {
         }
     }
 
-    /// The value of a parameter; an empty one counts as none.
+    /// Returns the value of a query parameter. An empty value counts as absent.
     pub fn text(&self, name: &str) -> Option<&str> {
         let found = self.others.iter().find(|(other, _)| other == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// Every value of a parameter, in their order.
+    /// Returns all values of a query parameter, in request order.
     pub fn texts<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.others.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether a parameter is there, with or without a value.
+    /// Returns whether a query parameter is present, with or without a value.
     pub fn has(&self, name: &str) -> bool {
         self.others.iter().any(|(other, _)| other == name)
     }
 
-    /// A parameter that is yes or no, in the forms that Go reads.
+    /// Parses a boolean query parameter, accepting the same spellings as Go.
     pub fn flag(&self, name: &str) -> Result<bool, HttpError> {
         match self.text(name) {
             None => Ok(false),
@@ -359,27 +372,28 @@ impl Parameters {
         }
     }
 
-    /// A parameter that is a whole number.
+    /// Parses an unsigned integer query parameter.
     pub fn number(&self, name: &str) -> Result<Option<u64>, HttpError> {
         let parse = |text: &str| text.parse().map_err(|_| HttpError::BadRequest(format!("Invalid {name}")));
         self.text(name).map(parse).transpose()
     }
 }
 
-/// Whether a filter that asks for this asks for this field of the rows.
+/// Returns whether the filter selector `names` refers to the row field `field`.
 fn is_of(names: &[String], field: &str) -> bool {
     let mut parts = field.split('.');
     names.iter().all(|name| parts.next().is_some_and(|part| part == ANY_NAME || part == name)) && parts.next().is_none()
 }
 
-/// Directives are parted by commas, in Consul's examples also by spaces alone.
+/// Parses the `stale-if-error` directive of `Cache-Control`. Directives are separated by commas or, as in Consul's
+/// examples, only by spaces.
 fn stale_if_error(headers: &HeaderMap) -> Result<Option<Duration>, HttpError> {
     let values = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
     let directives = values.flat_map(|value| value.split([',', ' '])).filter_map(|directive| directive.split_once('='));
     let mut found = directives.filter(|(name, _)| name.eq_ignore_ascii_case("stale-if-error"));
     let Some((_, seconds)) = found.next() else { return Ok(None) };
     let seconds = seconds.trim_matches('"').parse();
-    let bad = |_| HttpError::BadRequest("Invalid stale-if-error in Cache-Control: write a number of seconds".into());
+    let bad = |_| HttpError::BadRequest("Invalid stale-if-error in Cache-Control: expected a number of seconds".into());
     seconds.map(Duration::from_secs).map(Some).map_err(bad)
 }
 

@@ -1,9 +1,9 @@
-//! Authorizes every command that an HTTP handler proposes, against the object that the command changes.
+//! Authorizes every command that an HTTP handler proposes, against the object that the command changes. A route's
+//! permission is checked in the request's namespace, which may differ from the object's. Handlers can write to the Raft
+//! log only through [`Call::propose`], which calls [`authorize`] first, so a bug in a handler cannot cross a namespace
+//! boundary.
 //!
-//! A route's permission is checked in the namespace that the request names, which need not be the object's. [`Call::propose`] is the only
-//! way from a handler to the log, and it calls [`authorize`] first, so a mistake in a handler cannot cross a namespace boundary.
-//!
-//! [`Call::propose`]: super::call::Call::propose
+//! [`Call::propose`]: super::context::Call::propose
 
 use carrack_authority::{
     Command, State,
@@ -16,7 +16,7 @@ use carrack_authority::{
 use super::authorization::{Caller, Need, Right};
 use crate::http::error::HttpError;
 
-/// What to do with an authorized command.
+/// The action to take for an authorized command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Propose,
@@ -30,7 +30,7 @@ pub(crate) fn authorize(command: &Command, right: Right, caller: &Caller, state:
     let require = |need: Need<'_>| caller.expect(need, state);
     let require_acl_write = |namespace: &str| require(Need::AclWrite(&parse_namespace(namespace)?));
     let require_for_token = |token: &Token| require(Need::AclWrite(&state.namespace_of(token)));
-    // Expired tokens count too: they become valid again if the cluster time is set back.
+    // Include expired tokens, because they become valid again if the cluster time is set back.
     let stored_token = |accessor| state.acl().token(accessor, Timestamp::EPOCH);
     match command {
         // These routes take no token. Their handlers verify another credential: the bootstrap secret, or a platform's JWT.
@@ -48,11 +48,11 @@ pub(crate) fn authorize(command: &Command, right: Right, caller: &Caller, state:
         Command::DeleteToken { accessor } if accessor.is_reserved() => {}
         Command::DeletePolicy { policy } if policy.is_reserved() => {}
         Command::DeleteToken { accessor } => match stored_token(*accessor) {
-            // Logout.
+            // Logout: a token that was created by a login may delete itself.
             Some(token) if token.auth_method.is_some() && caller.accessor() == Some(*accessor) => {}
             Some(token) => require_for_token(token)?,
             None => {
-                return nothing_to_delete(state, "a token that holds in every datacenter (one that is not `Local`)");
+                return nothing_to_delete(state, "a global token (one that is not `Local`)");
             }
         },
         Command::PutPolicy { policy, .. } => {
@@ -98,7 +98,8 @@ pub(crate) fn authorize(command: &Command, right: Right, caller: &Caller, state:
     Ok(Verdict::Propose)
 }
 
-/// A namespace is stored as a role, but has a permission of its own.
+/// Checks write permission for a role. A namespace is stored as a role, but requires `namespace:write` instead of
+/// `acl:write`.
 fn require_for_role(role: &Role, caller: &Caller, state: &State) -> Result<(), HttpError> {
     let namespace = parse_namespace(role.namespace())?;
     let need = if role.of_namespace.is_some() { Need::NamespaceWrite(&namespace) } else { Need::AclWrite(&namespace) };
@@ -112,13 +113,15 @@ fn has_same_defaults(namespace: &Role, stored: Option<&Role>) -> bool {
     defaults(namespace) == stored.map(defaults).unwrap_or_default()
 }
 
-/// A secondary may not have replicated the object yet, so the primary decides.
+/// Handles the deletion of an object that does not exist locally. A secondary may not have replicated the object yet,
+/// so it defers to the primary.
 fn nothing_to_delete(state: &State, what: &str) -> Result<Verdict, HttpError> {
     state.only_in_primary(what)?;
     Ok(Verdict::NothingToDelete)
 }
 
-/// Parses the namespace of a stored object. An invalid name is an error: falling back to `default` would check the wrong permission.
+/// Parses the namespace of a stored object. An invalid name is an error, because falling back to `default` would check
+/// the wrong permission.
 pub(crate) fn parse_namespace(name: &str) -> Result<Name, HttpError> {
     Name::parse_namespace(name).map_err(|error| HttpError::Internal(format!("a stored object is invalid: {error}")))
 }

@@ -1,4 +1,4 @@
-//! When a connection counts as idle or too slow: no request for a minute, or a head that does not come to its end.
+//! Detects connections that are idle (no request for a minute) or too slow (request headers that never complete).
 
 use std::{
     io,
@@ -17,10 +17,11 @@ use tokio::{
 
 use super::{HEAD_WITHIN, IDLE_MAX};
 
-/// What an HTTP/2 connection begins with (RFC 9113 section 3.4); its later bytes are frames, not heads.
+/// The start of the HTTP/2 connection preface (RFC 9113 section 3.4). Later bytes on such a connection are frames, not
+/// HTTP/1 request headers.
 const HTTP_2_BEGINNING: &[u8] = b"PRI ";
 
-/// What one connection does, seen by its stream and its requests.
+/// Tracks the activity of one connection. The connection's stream and its requests both update it.
 #[derive(Clone)]
 pub(super) struct Activity(Arc<Shared>);
 
@@ -31,9 +32,9 @@ struct Shared {
 
 struct State {
     in_flight: usize,
-    /// The last time that a request ended or bytes of an answer went out.
+    /// The last time that a request finished or response bytes were sent.
     last: Instant,
-    /// When the first byte of a head came whose request has not begun.
+    /// When the first byte of the still incomplete request headers arrived.
     head_since: Option<Instant>,
     has_asked: bool,
     protocol: Protocol,
@@ -46,7 +47,7 @@ enum Protocol {
     Http2,
 }
 
-/// A request in flight; dropped when it is answered or given up.
+/// A guard for an in-flight request. It is dropped when the request completes or is cancelled.
 pub(super) struct InFlight(Activity);
 
 impl Activity {
@@ -56,7 +57,7 @@ impl Activity {
         Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
-    /// A request's head is complete.
+    /// Records that a request's headers are complete, and returns its in-flight guard.
     pub(super) fn begin(&self) -> InFlight {
         let mut state = self.lock();
         state.in_flight += 1;
@@ -67,7 +68,7 @@ impl Activity {
         InFlight(self.clone())
     }
 
-    /// Ends when the connection has been idle or slow for too long.
+    /// Completes when the connection exceeds the idle timeout or the header timeout.
     pub(super) async fn overdue(&self) {
         loop {
             let deadline = self.lock().deadline();
@@ -82,7 +83,7 @@ impl Activity {
         }
     }
 
-    /// Ends when a first request has begun, at once if there was one.
+    /// Completes when the connection's first request has started, or immediately if it already has.
     pub(super) async fn asked(&self) {
         while !self.lock().has_asked {
             self.0.changed.notified().await;
@@ -102,7 +103,8 @@ impl Activity {
         }
     }
 
-    /// Bytes went out. On HTTP/2 they may be the answer to a ping, which keeps no connection: there the answers count themselves.
+    /// Records that bytes were sent. On HTTP/2 they could be a ping reply, which must not keep the connection alive, so
+    /// only response bodies count as activity there.
     fn sent(&self) {
         let mut state = self.lock();
         if state.protocol != Protocol::Http2 {
@@ -110,7 +112,7 @@ impl Activity {
         }
     }
 
-    /// An answer whose parts count when they are taken to be sent.
+    /// Wraps a response body so that sending each of its frames counts as activity.
     pub(super) fn counted(&self, body: Body) -> Body {
         Body::new(Counted { body, activity: self.clone() })
     }
@@ -167,7 +169,7 @@ impl HttpBody for Counted {
     }
 }
 
-/// A stream that tells what passes through it.
+/// A stream wrapper that reports reads and writes to an [`Activity`].
 pub(super) struct Watched<S> {
     stream: S,
     activity: Activity,

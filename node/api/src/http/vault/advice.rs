@@ -1,4 +1,5 @@
-//! Which field of cert-manager's `Certificate` asks for what a CSR does not get. The CSR is judged elsewhere; this only names fields.
+//! Maps a CSR rejection to the field of cert-manager's `Certificate` resource that caused it. The CSR is validated
+//! elsewhere; this module only adds advice.
 
 use carrack_authority::{
     spiffe::{Identity, SpiffeId},
@@ -8,14 +9,15 @@ use carrack_daemon::server::issuance::service::IssueError;
 
 use super::super::{embedded_agent::of_issue, error::HttpError};
 
-/// What the desk refused, with what to change in the `Certificate`. `id` is what the path names.
+/// Converts an issuance error to an HTTP error that says what to change in the `Certificate`. `id` is the SPIFFE ID of
+/// the service in the request path.
 pub(super) fn refused(error: IssueError, id: &SpiffeId) -> HttpError {
     let advice = match &error {
         IssueError::CsrRefused(refusal) => of_csr(refusal, id),
         IssueError::OtherIdentity { asked: Identity::LinkerdDns(_), .. } => only(id),
         IssueError::ForeignDnsName(_) => "or leave it out of `dnsNames` in the Certificate".into(),
         IssueError::OtherIdentity { asked: Identity::Spiffe(_), .. } => format!(
-            "write `uris: [{id}]` in the Certificate, or the service that it is for at the end of the Issuer's `path`"
+            "write `uris: [{id}]` in the Certificate, or end the Issuer's `path` with the name of the service that the Certificate is for"
         ),
         _ => return of_issue(error),
     };
@@ -35,24 +37,24 @@ fn of_csr(refusal: &CsrError, id: &SpiffeId) -> String {
         CsrError::UriMissing { .. } | CsrError::UriCount { .. } | CsrError::Spiffe(_) => only(id),
         CsrError::CaRequested | CsrError::PathLength { .. } => "leave `isCA` out of the Certificate".into(),
         CsrError::KeyUsages { .. } | CsrError::Purpose { .. } => {
-            "leave `usages` out of the Certificate, or write `server auth` and `client auth`".into()
+            "leave `usages` out of the Certificate, or set it to `server auth` and `client auth`".into()
         }
         CsrError::Key(_) => {
             "choose another `privateKey` in the Certificate, such as `{algorithm: ECDSA, size: 256}`".into()
         }
         CsrError::UnknownExtension { .. } | CsrError::UnexpectedAttribute { .. } => {
-            "leave what it is for out of the Certificate".into()
+            "remove the field that requests this from the Certificate".into()
         }
         CsrError::TooLarge { .. }
         | CsrError::Pem(_)
         | CsrError::Malformed(_)
         | CsrError::Signature(_)
-        | CsrError::Version => "make the request anew".into(),
+        | CsrError::Version => "generate a new CSR".into(),
     }
 }
 
 fn leave_out(field: &str, id: &SpiffeId) -> String {
-    format!("leave `{field}` out of the Certificate, whose names are `uris: [{id}]` and DNS names of the service")
+    format!("leave `{field}` out of the Certificate; the only allowed names are `uris: [{id}]` and the service's DNS names")
 }
 
 fn only(id: &SpiffeId) -> String {

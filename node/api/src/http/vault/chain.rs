@@ -1,4 +1,5 @@
-//! The certificates above a leaf as cert-manager takes them: one line without a branch, up to a root.
+//! Builds a leaf's CA chain in the form that cert-manager requires: a single path, without branches, that ends in a
+//! root.
 
 use carrack_authority::{
     key::Der,
@@ -6,10 +7,11 @@ use carrack_authority::{
     x509::{CertificateError, CertificateFacts},
 };
 
-/// What is served with a leaf, as far as it leads to a root of the bundle, and that root; `None`: it leads to none.
+/// Returns the longest prefix of the served chain that leads to a root in the trust bundle, followed by that root.
+/// Returns `None` if the chain leads to no root.
 ///
-/// While a bridge leads to the former root, that one ends the line: cert-manager writes it to `ca.crt`, where it verifies the leaves of
-/// before the rotation and those of after it.
+/// While a cross-signed certificate leads to the previous root, the chain ends in that root. cert-manager writes it to
+/// `ca.crt`, where it verifies certificates issued both before and after the rotation.
 pub(super) fn up_to_root(served: &[Der], bundle: &[impl AsRef<Root>]) -> Result<Option<Vec<Der>>, CertificateError> {
     let read =
         |root: &Root| Ok((CertificateFacts::read(root.made.certificate.as_bytes())?, root.made.certificate.clone()));

@@ -1,4 +1,5 @@
-//! Whether this server can issue, as Vault tells its load balancers and cert-manager's issuer.
+//! Reports whether this server can issue certificates, in the format of Vault's health check. Load balancers and
+//! cert-manager's Vault issuer use it.
 
 use axum::{http::StatusCode, response::Response};
 use carrack_authority::root::Ca;
@@ -11,24 +12,25 @@ use super::super::{
     response::Answer,
 };
 
-/// The statuses that a client may choose for what it is told.
+/// The status codes that a client may request instead of the defaults.
 const CHOSEN: std::ops::RangeInclusive<u64> = 200..=599;
 
-/// What a server is, in Vault's words.
+/// The server's health, in Vault's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
     /// The datacenter has no CA yet.
     Uninitialized,
-    /// It can issue nothing now, for want of a leader or for another of the reasons of `/readyz`.
+    /// The server cannot issue certificates now, because there is no leader or for another reason that `/readyz`
+    /// reports.
     Sealed,
-    /// It leads.
+    /// The server is the leader.
     Active,
-    /// It follows, and issues as well.
+    /// The server is a follower. Unlike a Vault standby, it also issues certificates.
     Standby,
 }
 
 impl Condition {
-    /// The status without any wish of the client, and the parameter that chooses another one.
+    /// Returns the default status code, and the query parameter that overrides it.
     const fn status(self) -> (u64, &'static str) {
         match self {
             Self::Uninitialized => (501, "uninitcode"),
@@ -85,12 +87,12 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     Ok(Answer::json(&health, call.parameters.is_pretty)?.with_status(status(&call, condition)?).into_response())
 }
 
-/// The status that a client wants to be told by.
+/// Returns the response's status code, applying any override from the query.
 fn status(call: &Call, condition: Condition) -> Result<StatusCode, HttpError> {
     let is_well = condition == Condition::Standby && call.parameters.flag("standbyok")?;
     let (default, parameter) = if is_well { Condition::Active.status() } else { condition.status() };
     let chosen = call.parameters.number(parameter)?.unwrap_or(default);
     let status = Some(chosen).filter(|chosen| CHOSEN.contains(chosen)).and_then(|chosen| u16::try_from(chosen).ok());
     let status = status.and_then(|status| StatusCode::from_u16(status).ok());
-    status.ok_or_else(|| HttpError::BadRequest(format!("Invalid {parameter}: write a status from 200 to 599")))
+    status.ok_or_else(|| HttpError::BadRequest(format!("Invalid {parameter}: expected a status code from 200 to 599")))
 }

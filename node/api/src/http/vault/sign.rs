@@ -1,5 +1,6 @@
-//! `sign/<service>` of Vault's PKI: the leaf of the service that the path names, for a key of the caller's. What a CSR may ask for is
-//! decided where every CSR is; here it is said in the words of a `Certificate`.
+//! The `sign/<service>` route of Vault's PKI API. It issues a certificate for the service in the path, from the
+//! caller's CSR. The CSR passes the same validation as any other, and errors are explained in terms of cert-manager's
+//! `Certificate` resource.
 
 use std::time::Duration;
 
@@ -25,9 +26,11 @@ use super::{
     data,
 };
 
-/// PEM needs four characters for three bytes, and some for lines and labels.
+/// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
+/// more.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
-/// The fields with names that Vault too takes from the CSR, unless a role says otherwise.
+/// The request fields that list subject names. carrack takes the names from the CSR instead, as Vault does unless a
+/// role overrides that.
 const NAMES: [&str; 5] = ["common_name", "alt_names", "ip_sans", "uri_sans", "other_sans"];
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -41,13 +44,13 @@ struct Signed {
     expiration: u64,
 }
 
-/// What a client asks for.
+/// The parsed body of a Vault sign request.
 struct Asked {
     csr: Der,
     ttl: Option<Duration>,
-    /// Names beside those of the CSR.
+    /// The subject names from the request body, as opposed to those in the CSR.
     names: Vec<String>,
-    /// Whether the chain follows the certificate in one text.
+    /// Whether to append the CA chain to the certificate's PEM (`format=pem_bundle`).
     is_bundle: bool,
 }
 
@@ -69,18 +72,18 @@ impl Asked {
             Some(_) => return Err(HttpError::BadRequest("`format` must be pem or pem_bundle".into())),
         };
         let csr =
-            csr.ok_or_else(|| HttpError::BadRequest("`csr` is missing: the PEM of a certificate request".into()))?;
+            csr.ok_or_else(|| HttpError::BadRequest("`csr` is missing: set it to a PEM-encoded certificate signing request".into()))?;
         let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
-        let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is refused: {error}")))?;
+        let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
         Ok(Self { csr, ttl, names, is_bundle })
     }
 
-    /// What the client did not get, and would not see at once.
+    /// Returns warnings for requested properties that the certificate lacks, which the client might not notice.
     fn warnings(&self, issued: &Issued, facts: &CertificateFacts, now: Timestamp) -> Vec<String> {
         let given = issued.issuance.not_after.since(now) + Duration::from_secs(1);
         let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
             let (asked, end) = (span(ttl), issued.issuance.not_after);
-            format!("the ttl {asked} is longer than certificates live here (LeafCertTTL): this one ends at {end}")
+            format!("the requested ttl {asked} exceeds the maximum certificate lifetime (LeafCertTTL); this certificate expires at {end}")
         });
         let is_given = |name: &String| {
             let mut addresses = facts.ip_addresses.iter().map(ToString::to_string);
@@ -90,12 +93,12 @@ impl Asked {
             .names
             .iter()
             .find(|name| !is_given(name))
-            .map(|name| format!("the certificate has the names of the CSR alone, and not `{}`", Given::new(name)));
+            .map(|name| format!("the certificate contains only the names from the CSR, and does not include `{}`", Given::new(name)));
         shortened.into_iter().chain(missing).collect()
     }
 }
 
-/// A time to live as Vault reads it: whole seconds, or a number with its unit.
+/// Parses a TTL as Vault does: whole seconds, or a number with a unit.
 fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
     let read = match &value {
         Value::Null => return Ok(None),
@@ -109,13 +112,13 @@ fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
         _ => None,
     };
     let wrong =
-        || HttpError::BadBody("the field `ttl` of the request must be a span of time such as 72h or 30m".into());
+        || HttpError::BadBody("the field `ttl` of the request must be a duration such as 72h or 30m".into());
     Ok(Some(read.ok_or_else(wrong)?).filter(|ttl| !ttl.is_zero()))
 }
 
-/// Names as a list, or parted by commas.
+/// Parses a list of names from a JSON array or a comma-separated string.
 fn texts(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
-    let wrong = || HttpError::BadBody(format!("the field `{name}` of the request must be names parted by commas"));
+    let wrong = || HttpError::BadBody(format!("the field `{name}` of the request must be a comma-separated list of names"));
     let list = match value {
         Value::Null => Vec::new(),
         Value::String(text) => text.split(',').map(|name| name.trim().to_owned()).collect(),
@@ -148,7 +151,7 @@ pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
     let applied = context.replica.state();
     let chain = up_to_root(&issued.chain, &applied.state.roots(Ca::Mesh).bundle()).map_err(unread)?;
-    let chain = chain.ok_or_else(|| HttpError::Unavailable("the root was replaced meanwhile: ask again".into()))?;
+    let chain = chain.ok_or_else(|| HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into()))?;
     let warnings = asked.warnings(&issued, &facts, now);
     data(&call, signed(&asked, &issued, &facts, &chain), warnings)
 }
@@ -167,7 +170,7 @@ fn signed(asked: &Asked, issued: &Issued, facts: &CertificateFacts, chain: &[Der
     }
 }
 
-/// A certificate as Vault has it: its text ends with its last line.
+/// Encodes a certificate as PEM without a trailing newline, as Vault does.
 fn certificate_pem(certificate: &Der) -> String {
     pem::encode(pem::CERTIFICATE, certificate).trim_end().to_owned()
 }

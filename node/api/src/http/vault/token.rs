@@ -1,4 +1,4 @@
-//! What Vault's command line asks of the token that it has: what it is, and its end.
+//! The token routes that the Vault CLI uses to look up and revoke its own token.
 
 use axum::{http::StatusCode, response::Response};
 use carrack_authority::{State, acl::Token};
@@ -17,7 +17,7 @@ use super::{
 
 #[derive(Serialize)]
 struct Own {
-    /// `vault login` keeps what stands here.
+    /// The token's secret. `vault login` stores the value of this field.
     id: Option<NewSecret>,
     accessor: String,
     creation_time: u64,
@@ -65,7 +65,8 @@ impl Own {
     }
 }
 
-/// `GET /v1/auth/token/lookup-self`: as Vault's, and no other answer here, it repeats the token to whoever has just shown it.
+/// `GET /v1/auth/token/lookup-self`: describes the caller's token. As in Vault, the response echoes the secret that the
+/// caller presented. No other route does that.
 pub(crate) async fn look_up(call: Call) -> Result<Response, HttpError> {
     let view = call.view().await?;
     data(&call, Own::of(view.token()?, view.state(), &call), Vec::new())

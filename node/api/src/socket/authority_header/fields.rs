@@ -1,50 +1,55 @@
-//! Walks the fields of a request's headers (HPACK, RFC 7541) by their lengths, byte by byte, and writes `-` for each `%` in the value of
-//! `:authority`. Both signs are as long as each other, in Huffman's code too, so that nothing else moves.
+//! Scans an HPACK header block (RFC 7541) byte by byte, and replaces each `%` in the value of `:authority` with `-`.
+//! Both characters have the same encoded length, also in the Huffman code, so the rewrite is done in place.
 
-/// `:authority` in the static table (RFC 7541 appendix A).
+/// The index of `:authority` in the static table (RFC 7541 appendix A).
 const AUTHORITY: u8 = 1;
-/// The same where a client writes the name out, as gRPC's C library does, and in Huffman's code.
+/// The name `:authority` as a literal, which is how gRPC's C library sends it. The next constant is its Huffman-coded
+/// form.
 const NAME: &[u8] = b":authority";
 const CODED_NAME: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
-/// The longest length that is followed: the HTTP/2 library takes no header of this size.
+/// Maximum number of bits in a string length that the scanner decodes. The HTTP/2 library rejects headers of that size
+/// anyway.
 const LENGTH_BITS_MAX: u32 = 28;
-/// The last code of each length, in bits, of Huffman's code (RFC 7541 appendix B). No authority has a sign with a longer one.
+/// For each code length in bits, the last Huffman code of that length (RFC 7541 appendix B). No character in an
+/// authority has a longer code.
 const LAST_CODES: [(u8, u16); 8] =
     [(5, 0x09), (6, 0x2d), (7, 0x7b), (8, 0xfd), (10, 0x3fc), (11, 0x7fc), (12, 0xffb), (13, 0x1ffd)];
-/// What the codes of `%` (010101) and of a space (010100) begin with. That of `-` is 010110.
+/// The common prefix of the Huffman codes for `%` (010101) and space (010100), as (length, bits). The code for `-` is
+/// 010110.
 const PERCENT_BEGINS: (u8, u16) = (5, 0b01010);
 
-/// What comes next.
+/// The element that the scanner expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Next {
     #[default]
     Field,
-    /// The rest of a number that names a field.
+    /// The continuation bytes of a table index.
     Index,
     Length,
-    /// The rest of a length, from this bit on.
+    /// The continuation bytes of a string length, starting at this bit position.
     LengthFrom(u32),
     Text,
-    /// Nothing that could be understood: the HTTP/2 library ends the connection.
+    /// The input is malformed, so the scanner stops. The HTTP/2 library closes the connection.
     Lost,
 }
 
-/// Where in the headers of a request we are.
+/// The scanner's position within a request's header block.
 #[derive(Default)]
 pub(super) struct Fields {
     next: Next,
-    /// How many texts the present field has behind this one: its value, if this is its name, which may also be in a table.
+    /// Number of strings in the current field that follow the current one. A field has a value string, preceded by a
+    /// name string unless its name is indexed.
     texts: u8,
     is_authority: bool,
     is_huffman: bool,
-    /// What is left of the present text.
+    /// Number of bytes that remain in the current string.
     left: usize,
-    /// What has been read of a sign in Huffman's code: how many bits, and which.
+    /// The partially read Huffman code, as (length, bits).
     code: (u8, u16),
 }
 
 impl Fields {
-    /// Reads the next byte, and mends it.
+    /// Processes the next byte, and rewrites it if necessary.
     pub(super) fn read(&mut self, byte: &mut u8) {
         let number = usize::from(*byte & 0x7f);
         let is_marked = *byte & 0x80 != 0;
@@ -76,7 +81,7 @@ impl Fields {
         }
     }
 
-    /// The first byte of a field says in which form it comes (RFC 7541 section 6).
+    /// Starts a header field. Its first byte selects the representation (RFC 7541 section 6).
     fn begin(&mut self, byte: u8) {
         let (has_texts, most) = match byte {
             0x80.. => (false, 0x7f),
@@ -116,8 +121,9 @@ impl Fields {
         for place in (0..u8::BITS).rev() {
             let (former, bit) = (self.code, *byte >> place & 1);
             self.code = (former.0.saturating_add(1), former.1 << 1 | u16::from(bit));
-            // The last two bits change. They may stand in two bytes, of which the first has gone on before the second comes, so a space,
-            // which no authority has either, becomes the same.
+            // Rewrite the last two bits of the code. They can span two bytes, and the first byte may be passed on
+            // before the second arrives. A space therefore also becomes `-`, which is harmless because no valid
+            // authority contains a space.
             if self.code == PERCENT_BEGINS {
                 *byte |= 1 << place;
             } else if former == PERCENT_BEGINS {
@@ -134,7 +140,7 @@ impl Fields {
 mod tests {
     use super::*;
 
-    /// Text in Huffman's code.
+    /// Encodes text with the HPACK Huffman code.
     fn coded(text: &str) -> Vec<u8> {
         let mut bits = String::new();
         for sign in text.chars() {
@@ -185,7 +191,7 @@ mod tests {
     fn long_texts_and_numbers_are_walked_and_what_has_no_end_is_left_alone() {
         let long = "%".repeat(300);
         let value = |sign: &str| [b"\x7f\xad\x01".as_slice(), sign.repeat(300).as_bytes()].concat();
-        // A size of the table, an index of two bytes with a value, one that is empty, and then the authority.
+        // A table size update, a two-byte index with a value, a field with an empty value, and then the authority.
         let before = [b"\x3f\xe1\x1f\x7f\x05".as_slice(), &value("%"), b"\x44\0"].concat();
         let field = |sign: &str| [before.as_slice(), b"\x41", &value(sign)].concat();
         assert_eq!(read(&field("%")), field("-"));

@@ -16,17 +16,17 @@ use crate::socket::identities::Identity;
 
 const VALIDATOR: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.SPIFFECertValidatorConfig";
 const SCHEME: &str = "spiffe://";
-/// No certificate is in this trust domain, because the trust domain of a SPIFFE ID ends at the first slash.
+/// A trust domain that no certificate can match, because the trust domain of a SPIFFE ID ends at the first slash.
 const UNMATCHABLE_DOMAIN: &str = "no/trust-domain";
 
-/// The caller's first certificate, whatever its service.
+/// The secret with the caller's first certificate, regardless of its service.
 const OWN_LEAF: &str = "default";
 /// The secret with the roots of the agent's own trust domain.
 pub const ROOTS: &str = "ROOTCA";
 /// The secret with the roots of every trust domain. Each set of roots is trusted only for its own trust domain.
 pub const ROOTS_BY_DOMAIN: &str = "ALL";
 
-/// The secrets of one caller at one moment.
+/// The secrets that are currently available to one caller.
 pub(super) struct Resources<'a> {
     identity: &'a Identity,
     own: TrustDomain,
@@ -58,7 +58,8 @@ fn validator_only(trust_domains: Vec<TrustDomain>) -> Type {
     Type::ValidationContext(CertificateValidationContext { trusted_ca: None, custom_validator_config })
 }
 
-/// Envoy ignores `trusted_ca` when there is a validator. It stays for SDS clients that read nothing else.
+/// Builds the validation context for one trust domain. Envoy ignores `trusted_ca` when there is a validator, but it is
+/// still set for SDS clients that read only that field.
 fn bundle(domain: &TrustDomain, has_validator: bool) -> Type {
     Type::ValidationContext(CertificateValidationContext {
         trusted_ca: domain.trust_bundle.clone(),
@@ -87,13 +88,13 @@ impl<'a> Resources<'a> {
         self.partners.iter().find(|partner| name.strip_prefix(SCHEME) == Some(&partner.name))
     }
 
-    /// The SPIFFE ID of each trust domain and of each certificate.
+    /// Returns the SPIFFE ID of each trust domain and of each of the caller's certificates.
     pub(super) fn all_names(&self) -> Vec<String> {
         let domains = self.domains().map(|domain| format!("{SCHEME}{}", domain.name));
         domains.chain(self.identity.leaves.iter().map(|leaf| leaf.identity.to_string())).collect()
     }
 
-    /// The federated trust domains whose roots are in these secrets.
+    /// Returns the federated trust domains whose roots are included in the named secrets.
     pub(super) fn partners_in(&self, names: &[String]) -> Vec<String> {
         let is_included = |partner: &String| {
             names.iter().any(|name| name == ROOTS_BY_DOMAIN || name.strip_prefix(SCHEME) == Some(partner))
@@ -108,10 +109,12 @@ impl<'a> Resources<'a> {
         } else if name == ROOTS_BY_DOMAIN {
             validator_only(self.domains().cloned().collect())
         } else if name == ROOTS || name.strip_prefix(SCHEME) == Some(&self.own.name) {
-            // Plain by default: the SPIFFE validator ignores matchers for DNS names, on which existing configurations may rely.
+            // Default to plain roots, because the SPIFFE validator ignores DNS name matchers, which existing
+            // configurations may rely on.
             bundle(&self.own, self.wants_validator.unwrap_or(false))
         } else if let Some(partner) = self.partner(name) {
-            // The validator by default: with plain roots, a partner could issue certificates for any trust domain.
+            // Default to the SPIFFE validator. With plain roots, a federated trust domain could issue certificates for
+            // any trust domain.
             bundle(partner, self.wants_validator.unwrap_or(true))
         } else {
             certificate(leaves.iter().find(|leaf| {
@@ -121,10 +124,11 @@ impl<'a> Resources<'a> {
         Some(Secret { name: name.into(), r#type: Some(secret) })
     }
 
-    /// A secret that accepts no certificate, if `name` is the SPIFFE ID of a trust domain.
+    /// Returns a secret that accepts no certificate, if `name` is the SPIFFE ID of a trust domain.
     ///
-    /// Envoy keeps its previous secret if a response omits the secret or has a validator without roots, and it skips verification if
-    /// `trusted_ca` is empty. This validator has roots, but for a trust domain that cannot occur.
+    /// Envoy keeps its previous secret if a response omits the secret or has a validator without roots, and it skips
+    /// verification if `trusted_ca` is empty. This validator therefore has roots, but for a trust domain that cannot
+    /// occur.
     pub(super) fn rejecting_everyone(&self, name: &str) -> Option<Secret> {
         name.strip_prefix(SCHEME)?.parse::<spiffe::TrustDomain>().ok()?;
         let nobody = TrustDomain { name: UNMATCHABLE_DOMAIN.into(), ..self.own.clone() };
@@ -134,8 +138,7 @@ impl<'a> Resources<'a> {
     pub(super) fn unknown(&self, name: &str) -> Status {
         let services = self.identity.leaves.iter().filter_map(|leaf| leaf.service().map(ToString::to_string));
         Status::invalid_argument(format!(
-            "there is no secret `{}` for this program: ask for {OWN_LEAF}, {ROOTS}, {ROOTS_BY_DOMAIN}, {SCHEME}{}, the SPIFFE ID of a federated \
-             trust domain that has roots, or one of the program's services ({})",
+            "there is no secret `{}` for this program; request {OWN_LEAF}, {ROOTS}, {ROOTS_BY_DOMAIN}, {SCHEME}{}, the SPIFFE ID of a federated trust domain that has roots, or one of the program's services ({})",
             Given::new(name),
             self.own.name,
             services.collect::<Vec<_>>().join(", ")

@@ -1,4 +1,5 @@
-//! What a rotation and a retired root wait for, in words for operators.
+//! Operator-facing descriptions of the conditions that block a root rotation or keep a retired root in the trust
+//! bundle.
 
 use carrack_authority::{
     State,
@@ -10,7 +11,7 @@ use carrack_authority::{
     time::{Timestamp, span},
 };
 
-/// Where a rotation is.
+/// Returns the name of the rotation's current phase.
 pub(super) fn phase(state: &State, rotation: &Rotation, next: &Next) -> &'static str {
     match (&next.step, rotation.activated_at) {
         (Some(Rotate::MakeRoot { .. }), _) => "making the root",
@@ -24,20 +25,20 @@ pub(super) fn phase(state: &State, rotation: &Rotation, next: &Next) -> &'static
     }
 }
 
-/// What a rotation waits for.
+/// Describes a condition that blocks a rotation.
 pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> String {
     match waits {
         Waits::Paused => format!(
-            "it is paused before it activates: `carrack ca resume` continues it, `carrack ca rollback` rolls it back (rotation {})",
+            "the rotation is paused before activation: `carrack ca resume` continues it, `carrack ca rollback` rolls it back (rotation {})",
             rotation.id
         ),
         Waits::Here(lacks) => lacks_here(lacks),
         Waits::Datacenter { name, heard_at: Some(at), lacks, .. } => {
-            format!("datacenter {name} {lacks} (last heard {} ago)", carrack_authority::time::readable(now.since(*at)))
+            format!("datacenter {name} {lacks} (last report {} ago)", carrack_authority::time::readable(now.since(*at)))
         }
         Waits::Datacenter { name, heard_at: None, lacks, .. } => {
             format!(
-                "datacenter {name} {lacks} (it has never reported: its servers may run a release without rotations)"
+                "datacenter {name} {lacks} (it has never reported its status; its servers may run a release that does not support root rotation)"
             )
         }
         Waits::Partners { until } => {
@@ -46,87 +47,83 @@ pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> Strin
         Waits::Decision => {
             let waited = span(rotation.ack_timeout);
             format!(
-                "it has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` continues without the agents and servers that do not have \
-                 the new root yet; they rely on the bridge"
+                "the rotation has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` activates the new root without waiting for the agents and servers that do not have it yet; they then rely on the cross-signed certificate"
             )
         }
     }
 }
 
-/// Who can verify nobody any more, if a rotation goes on without those that it waits for. A bridge leads back by one root.
+/// Describes the parties that could no longer verify peer certificates if activation were forced despite `waits`. A
+/// cross-signed certificate links the new root only to the immediately preceding root.
 pub(super) fn cut_off(waits: &Waits, rotation: &Rotation) -> Option<String> {
     match waits {
         Waits::Datacenter { lacks: Lacks::Activation | Lacks::Issuers, .. } => None,
         Waits::Datacenter { has_active: true, .. } if rotation.is_bridged => None,
         Waits::Datacenter { name, has_active: true, .. } => Some(format!(
-            "agents in datacenter {name} without the new root verify no service of another datacenter until they receive it: there is no bridge"
+            "agents in datacenter {name} that lack the new root cannot verify services of another datacenter until they receive it, because there is no cross-signed certificate"
         )),
         Waits::Datacenter { name, has_active: false, .. } => Some(format!(
-            "nobody in datacenter {name} verifies anybody of another datacenter until it is back: it has not said that it has the active root \
-             either, and the bridge leads back by one root"
+            "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not confirmed that it has the currently active root either, and cross-signing links the new root only to that root"
         )),
         Waits::Here(LacksHere::Agents { named, .. }) if !rotation.is_bridged && !named.is_empty() => Some(format!(
-            "workloads of {} verify no service until their agents have the new root: there is no bridge",
+            "workloads on {} cannot verify any service until their agents receive the new root, because there is no cross-signed certificate",
             list(named)
         )),
         Waits::Partners { .. } if !rotation.is_bridged => Some(
-            "partners that have not fetched the new root reject all new certificates: there is no cross-signed certificate".into(),
+            "partners (federated trust domains) that have not fetched the new root reject all new certificates, because there is no cross-signed certificate".into(),
         ),
         Waits::Here(_) | Waits::Paused | Waits::Decision | Waits::Partners { .. } => None,
     }
 }
 
-/// Why a schedule does nothing.
+/// Describes why scheduled root rotation is blocked.
 pub(super) const fn held(held: Held) -> &'static str {
     match held {
         Held::BelowAnother => {
-            "the active root stands below one of your own, and a new one would not: bring the next one with `carrack ca config \
-             PrivateKey=@FILE RootCert=@FILE`"
+            "the active root is signed by your own external CA, and an automatically generated root would not be; supply the next root with `carrack ca config PrivateKey=@FILE RootCert=@FILE`"
         }
         Held::NoRoomForBridge => {
-            "the path length of the active root allows no bridge to the next one, and verifiers without an agent would fail: `carrack ca \
-             rotate --without-cross-signing` does it all the same"
+            "the active root's path length constraint does not allow cross-signing the next root, so clients that verify certificates without an agent would fail; to rotate anyway, run `carrack ca rotate --without-cross-signing`"
         }
     }
 }
 
-/// What servers and agents of this datacenter do not have yet.
+/// Describes what this datacenter's servers and agents still need before the new root can be activated.
 pub(super) fn lacks_here(lacks: &LacksHere) -> String {
     match lacks {
-        // None is known to lag: the server counts them still, or waits for those that spoke to the process before it.
+        // No agent is known to lag. The server is still counting its agents, or waiting for the agents that were
+        // connected before it restarted.
         LacksHere::Agents { servers, lagging: 0, .. } => format!(
-            "{} to report that all its agents have the new root: a server that has just started waits a minute for its earlier agents",
+            "{} must still report that all its agents have the new root; a server that has just restarted waits one minute for its previous agents to reconnect",
             list(servers)
         ),
         LacksHere::Agents { servers, lagging, named } => {
-            let which = if named.is_empty() { String::new() } else { format!(", {} among them", list(named)) };
+            let which = if named.is_empty() { String::new() } else { format!(", including {}", list(named)) };
             format!(
-                "agents of {} do not have the new root yet: {lagging} lag{which}; one that does not recover is no longer waited for a minute \
-                 after it was stopped, or when `carrack agent remove` has removed it",
+                "agents of {} do not have the new root yet ({lagging} lagging{which}); if an agent does not recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent remove`",
                 list(servers)
             )
         }
         LacksHere::Issuers { servers } => {
-            format!("no issuer under the new root yet on {}; `carrack status` says why", list(servers))
+            format!("no issuer under the new root yet on {}; run `carrack status` to see why", list(servers))
         }
     }
 }
 
-/// Why a retired root is still in the bundle.
+/// Describes why a retired root is still in the trust bundle.
 pub(super) fn depends(depends: &Depends) -> String {
     match depends {
         Depends::Leaves { datacenter, unexpired: 0, until } => {
-            format!("the last leaf{} has ended; every clock has passed it at {until}", there(datacenter.as_ref()))
+            format!("the last certificate{} has expired; the root is kept until {until} to allow for clock skew", there(datacenter.as_ref()))
         }
         Depends::Leaves { datacenter, unexpired, until } => {
             let there = there(datacenter.as_ref());
-            format!("{unexpired} leaves{there} are still valid; it is kept until {until}")
+            format!("{unexpired} certificates{there} are still valid; the root is kept until {until}")
         }
         Depends::NoFence { datacenter, until } => format!(
-            "datacenter {datacenter} has not confirmed that it issues nothing more under it; the last of its issuers expires at {until}, \
-             or `carrack federation remove {datacenter}` gives it up"
+            "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until its last issuer expires at {until}, or remove the datacenter with `carrack federation remove {datacenter}`"
         ),
-        Depends::NotRetired => "leaves are, or will be, issued under it".into(),
+        Depends::NotRetired => "certificates are being issued, or will be issued, under this root".into(),
     }
 }
 

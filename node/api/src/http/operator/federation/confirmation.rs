@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::last_contact;
 use crate::http::{error::HttpError, request::context::Call};
 
-/// A connected secondary confirms within two round trips and a commit.
+/// How long the request waits for confirmations. A connected secondary confirms within two round trips and one commit.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// Pause between polls of the other servers, one of which may have received the confirmation.
+/// Interval between polls of the other servers in this datacenter, any of which may have received the confirmation.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// An unreachable server delays a poll by at most this long.
+/// Timeout for one poll, which limits the delay that an unreachable server causes.
 const POLL_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ enum Subject {
 struct Confirmation {
     confirmed: Vec<String>,
     unconfirmed: Vec<UnconfirmedEntry>,
-    /// The confirmed datacenters in which issuing is halted.
+    /// The datacenters that have confirmed and in which certificate issuance is halted.
     halted: Vec<String>,
 }
 
@@ -48,7 +48,8 @@ struct UnconfirmedEntry {
     last_contact: Option<String>,
 }
 
-/// The handler. It waits for the primary's state at the time of the request, not for later changes.
+/// Waits until the secondaries have applied the primary's state as of the time of the request. Later changes are not
+/// awaited.
 pub(crate) async fn wait(call: Call) -> Result<Response, HttpError> {
     let subject = match call.text() {
         "halt" => Subject::Halt,
@@ -87,7 +88,8 @@ fn check(call: &Call, target: &State, subject: Subject) -> Confirmation {
     confirmation
 }
 
-/// Returns whether `other` is halted, or `None` if it has not confirmed `target`.
+/// Returns whether the datacenter `other` is halted, or `None` if it has not confirmed that it applied the state
+/// `target`.
 fn confirmed_halt_state(
     call: &Call,
     target: &State,
@@ -97,7 +99,7 @@ fn confirmed_halt_state(
 ) -> Option<bool> {
     let heard = now.standing_of(&other.name);
     let Some(report) = call.edge.context.reports().current(other, call.now()) else {
-        // An older release sends no report, but its standing says whether it is halted.
+        // Older releases send no replication report, but their periodic status includes whether they are halted.
         let heard = heard.filter(|heard| call.now().since(heard.heard_at) <= STANDING_TOLD_EVERY + WAIT_MAX)?;
         let is_halted = heard.standing.is_halted;
         return (subject == Subject::Halt && is_halted == target.is_halted()).then_some(is_halted);
@@ -109,7 +111,7 @@ fn confirmed_halt_state(
     };
     let cursor = Cursor { revision: Revision(revision), ..Cursor::default() };
     let is_replicated = next(target, table, &cursor).is_none();
-    // A secondary keeps a revoked root while it still issues under it.
+    // A secondary keeps a revoked root for as long as it still issues certificates under that root.
     let has_no_revoked_root =
         || heard.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots(Ca::Mesh).find(&root.root).is_some()));
     (is_replicated && (subject != Subject::Roots || has_no_revoked_root())).then_some(report.is_halted)

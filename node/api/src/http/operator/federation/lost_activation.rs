@@ -1,23 +1,23 @@
-//! What both sides say when the primary went on from copies and has forgotten a root that a secondary issues under.
+//! Status messages for a primary datacenter that was restored from backups and has lost a root that a secondary still
+//! issues certificates under.
 
 use carrack_authority::{State, federation::Datacenter, state::RefusedRoots};
 
-/// In the secondary: why it does not take over the primary's roots, and what ends that.
+/// Describes, in a secondary, why it rejects the primary's roots and how to fix that.
 pub(super) fn refused_roots(refused: &RefusedRoots) -> String {
     let RefusedRoots { reason, is_forgotten } = refused;
     let next = match is_forgotten {
         true => {
-            "The primary has gone on from copies that are older than the root under which this datacenter issues: `carrack ca rotate` there \
-             makes a root that both have. If that rotation waits for this datacenter, `carrack ca rotate --force-activate` there"
+            "The primary was restored from backups that predate the root under which this datacenter issues certificates. Run `carrack ca rotate` in the primary to create a root that both datacenters share. If that rotation waits for this datacenter, run `carrack ca rotate --force-activate` in the primary"
         }
-        false => "The log of the primary's leader may say more",
+        false => "The log of the primary's leader may have more details",
     };
     format!(
-        "the primary's roots are refused, and of its decisions on them only halts and tainted roots are followed: {reason}. {next}"
+        "this datacenter rejects the primary's roots, and applies only the primary's halts and root taints: {reason}. {next}"
     )
 }
 
-/// In the primary: the datacenters that refuse its roots.
+/// Returns, in the primary, one problem for each datacenter that rejects the primary's roots.
 pub(super) fn refusing(state: &State) -> impl Iterator<Item = String> {
     state.datacenters().filter_map(|other| refusing_problem(state, other))
 }
@@ -26,7 +26,6 @@ fn refusing_problem(state: &State, other: &Datacenter) -> Option<String> {
     let follows = state.forgotten_activation(&other.name)?;
     let name = &other.name;
     Some(format!(
-        "datacenter `{name}` issues under a root that this one has forgotten (activation {follows}), because this one has gone on from older \
-         copies. It refuses the roots from here: `carrack ca rotate` makes one that both have"
+        "datacenter `{name}` issues certificates under a root (activation {follows}) that this datacenter lost when it was restored from older backups, so it rejects this datacenter's roots. Run `carrack ca rotate` to create a root that both datacenters share"
     ))
 }
