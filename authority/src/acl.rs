@@ -1,4 +1,5 @@
-//! Access control: tokens, policies, roles and what they allow, as far as issuing and operating need them.
+//! Access control: the subset of Consul's ACL tokens, policies and roles that is needed to issue certificates and
+//! operate the cluster.
 
 pub mod hcl;
 pub mod namespace;

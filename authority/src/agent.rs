@@ -1,4 +1,5 @@
-//! Agents: what runs beside the workloads of one host. One comes with a one-time token, and is known by the key that it showed then.
+//! Agents, which run next to the workloads on each host. An agent joins with a one-time token, and is identified
+//! afterward by the public key that it presented.
 
 use std::time::Duration;
 
@@ -10,66 +11,63 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most agents of a datacenter: ten times what one server holds streams for.
+/// Maximum number of agents in a datacenter: ten times the number of agent streams that one server accepts.
 pub const AGENTS_MAX: usize = 100_000;
-/// The most agent tokens that are neither used nor expired: an operator provisions a rack of hosts at a time.
+/// Maximum number of unused, unexpired agent tokens. It is sized for provisioning a rack of hosts at a time.
 pub const AGENT_TOKENS_MAX: usize = 1_024;
-/// How long an agent token may be good for: it is a secret that lies around.
+/// Maximum TTL of an agent token, which limits the exposure of an unused secret.
 pub const AGENT_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// The most names in one report of agents that lag: an operator looks at a few, and the report is an entry of the log.
+/// Maximum number of names in one report of lagging agents. Each report is a Raft log entry, and an operator needs only
+/// a few examples.
 pub const LAGGING_NAMED_MAX: usize = 16;
 
 /// A one-time token with which an agent joins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentToken {
-    /// The digest of its secret.
+    /// The digest of the token's secret.
     pub secret: Digest,
-    /// The name that the agent will have.
+    /// The node name that the joining agent gets.
     pub node: Name,
-    /// Its last second.
     pub expires_at: Timestamp,
-    /// The key of the agent that used it: a repeated join with the same key is answered as the first.
+    /// The key digest of the agent that used the token. A repeated join with the same key gets the same response.
     pub consumed: Option<Digest>,
-    /// The entry that recorded it.
     pub created: Revision,
 }
 
-/// An agent.
+/// The record of an agent that has joined the datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agent {
-    /// The name of its host, unique in the datacenter.
+    /// The agent's node name, unique in the datacenter.
     pub node: Name,
-    /// SHA-256 of the SubjectPublicKeyInfo of its key: by this it is known, whatever its certificate says.
+    /// SHA-256 of the agent's SubjectPublicKeyInfo. This digest identifies the agent, regardless of the names in its
+    /// certificate.
     pub public_key: Digest,
-    /// When it joined, for the last time.
+    /// The time of the agent's most recent join.
     pub joined_at: Timestamp,
-    /// The entry that recorded the first of this name.
+    /// The revision at which an agent with this name first joined.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
-/// The agents of one server that have not the newest bundle in use.
+/// The agents of one server that are not using the latest trust bundle yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaggingAgents {
-    /// How many they are.
     pub count: u64,
-    /// The names of the first of them, in ascending order.
+    /// The first few names of lagging agents, in ascending order.
     pub named: Vec<Name>,
 }
 
-/// A server's word on what its agents have in use, as it is recorded.
+/// A server's recorded report of which trust bundle its agents are using.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledgement {
-    /// The server.
+    /// The reporting server.
     pub node: NodeId,
-    /// The newest bundle of which it said that all of its agents have it.
+    /// The revision of the latest trust bundle that all of the server's agents had.
     pub bundle: Revision,
-    /// Those of its agents that had not the newest one when it said so.
+    /// The server's agents that did not have the latest trust bundle at the time of the report.
     pub lagging: LaggingAgents,
-    /// When it said so.
+    /// The time of the report.
     pub told_at: Timestamp,
-    /// The entry that recorded it.
     pub modified: Revision,
 }

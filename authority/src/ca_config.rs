@@ -1,4 +1,5 @@
-//! The CA configuration, with Consul's names and bounds (`agent/structs/connect_ca.go`); the defaults are those of carrack's security page.
+//! The CA configuration. Setting names and limits follow Consul (`agent/structs/connect_ca.go`), but the defaults are
+//! carrack's own.
 
 use std::time::Duration;
 
@@ -6,18 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{id::Revision, key::KeyKind, time::span};
 
-/// The shortest leaf lifetime.
 pub const LEAF_TTL_MIN: Duration = Duration::from_secs(3600);
-/// The longest leaf lifetime.
 pub const LEAF_TTL_MAX: Duration = Duration::from_secs(365 * 86_400);
-/// The shortest issuer lifetime.
+/// Minimum TTL of an issuer certificate.
 pub const INTERMEDIATE_TTL_MIN: Duration = Duration::from_secs(3 * 3600);
-/// The longest root lifetime: its end still fits the four-digit years of RFC 5280.
+/// Maximum TTL of a root, chosen so that its expiry fits the four-digit years of RFC 5280.
 pub const ROOT_TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// The highest limits: above them a limit limits nothing.
+/// Maximum value of `CSRMaxPerSecond` and `CSRMaxConcurrent`. A higher limit would have no effect.
 pub const CSR_LIMIT_MAX: u32 = 1_000_000;
 
-/// What an operator may set.
+/// The CA settings that an operator can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaConfig {
     /// `LeafCertTTL`
@@ -28,9 +27,9 @@ pub struct CaConfig {
     pub root_ttl: Duration,
     /// `PrivateKeyType` and `PrivateKeyBits` of roots and issuers.
     pub key_kind: KeyKind,
-    /// `CSRMaxPerSecond`; 0: admission is derived from the CPU.
+    /// `CSRMaxPerSecond`. If 0, the limit is derived from the available CPU.
     pub csr_max_per_second: u32,
-    /// `CSRMaxConcurrent`; 0: admission is derived from the CPU.
+    /// `CSRMaxConcurrent`. If 0, the limit is derived from the available CPU.
     pub csr_max_concurrent: u32,
 }
 
@@ -47,7 +46,7 @@ impl Default for CaConfig {
     }
 }
 
-/// A value out of its bounds. The texts begin as Consul's do: its clients match on them.
+/// A CA setting that is out of range. The messages start like Consul's, because Consul clients match on them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum BadCaConfig {
     /// `LeafCertTTL` is too short.
@@ -56,10 +55,10 @@ pub enum BadCaConfig {
     /// `LeafCertTTL` is too long.
     #[error("leaf cert TTL must be less than 8760h0m0s, got {}", span(*.0))]
     LeafTooLong(Duration),
-    /// `IntermediateCertTTL` is too short in itself.
+    /// `IntermediateCertTTL` is below its absolute minimum.
     #[error("Intermediate Cert TTL must be greater or equal than 3h0m0s, got {}", span(*.0))]
     IntermediateTooShort(Duration),
-    /// `IntermediateCertTTL` does not cover three leaves.
+    /// `IntermediateCertTTL` is less than three times `LeafCertTTL`.
     #[error("Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={}), got {}", span(.leaf.saturating_mul(3)), span(*.intermediate))]
     IntermediateBelowLeaves {
         /// `LeafCertTTL`
@@ -67,7 +66,7 @@ pub enum BadCaConfig {
         /// `IntermediateCertTTL`
         intermediate: Duration,
     },
-    /// `RootCertTTL` does not cover an issuer.
+    /// `RootCertTTL` is less than `IntermediateCertTTL`.
     #[error("Root Cert TTL must be greater or equal than Intermediate Cert TTL (>={}), got {}", span(*.intermediate), span(*.root))]
     RootBelowIntermediate {
         /// `IntermediateCertTTL`
@@ -79,17 +78,16 @@ pub enum BadCaConfig {
     #[error("Root Cert TTL must be at most 876000h0m0s, got {}", span(*.0))]
     RootTooLong(Duration),
     /// A CSR limit is too high.
-    #[error("{key} must be at most {CSR_LIMIT_MAX}, got {value}; 0 derives the admission from the CPU")]
+    #[error("{key} must be at most {CSR_LIMIT_MAX}, got {value}; set it to 0 to derive the limit from the available CPU")]
     LimitTooHigh {
         /// `CSRMaxPerSecond` or `CSRMaxConcurrent`.
         key: String,
-        /// What was given.
         value: u32,
     },
 }
 
 impl CaConfig {
-    /// Checks every bound; the first one that fails is the answer.
+    /// Checks that every setting is in range, and returns the first error.
     pub fn validate(&self) -> Result<(), BadCaConfig> {
         self.validate_ttls()?;
         for (key, value) in
@@ -126,28 +124,26 @@ impl CaConfig {
     }
 }
 
-/// The configuration in force, with the entries that wrote it.
+/// The current CA configuration with its revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCaConfig {
-    /// The values.
     pub config: CaConfig,
-    /// The entry that wrote it first.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
-/// The longest text of keys that is kept: two certificates, and the settings of a provider.
+/// Maximum size of the stored JSON form of the configuration: enough for two certificates and a provider's settings.
 pub const WRITTEN_BYTES_MAX: usize = 64 * 1024;
 
-/// The configuration in the words of whoever wrote it last: what Consul's clients read back is compared with what they wrote.
+/// The CA configuration as it was last submitted. It is kept because Consul clients compare what they read back with
+/// what they wrote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrittenCaConfig {
-    /// Its keys as a JSON object, without a private key.
+    /// The submitted settings as a JSON object, without any private key.
     pub keys: String,
-    /// The values that they meant. Where others hold now, the words do not any more.
+    /// The values parsed from `keys`. If they differ from the current configuration, `keys` is stale.
     pub config: CaConfig,
-    /// `RotationPeriod` then.
+    /// The `RotationPeriod` at the time of submission.
     pub rotation_period: Option<Duration>,
 }
 

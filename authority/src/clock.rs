@@ -1,5 +1,6 @@
-//! The log's time beside the servers' clocks. It never goes back by itself: where the clocks of a majority were wrong for a while, it
-//! stays ahead of them, and certificates are dated by the clocks until both agree again.
+//! Tracks how cluster time (the time in the replicated log) relates to the servers' clocks. Cluster time never moves
+//! backward automatically. If a majority of clocks were temporarily ahead, cluster time stays ahead after they are
+//! corrected, and certificates are dated by the servers' clocks until the two agree again.
 
 use std::time::Duration;
 
@@ -7,79 +8,90 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Command, State, levels::CLOCKS, parameters::Parameters, time::Timestamp};
 
-/// A gap up to this is none: clocks are read over a network.
+/// The largest skew that is ignored, because clocks are compared over a network.
 pub const AHEAD_MIN: Duration = Duration::from_secs(5);
-/// Up to this gap certificates are dated by the clocks, and are valid at once. Beyond it none is issued.
+/// How far cluster time may be ahead of the servers' clocks before issuance stops. Up to this skew, certificates are
+/// dated by the servers' clocks and are valid immediately.
 pub const AHEAD_MAX: Duration = Duration::from_secs(86_400);
-/// How many jumps are kept: the longest, which a majority may set back.
+/// Maximum number of recorded time jumps. The longest jumps are kept, so that a majority can set them back.
 const JUMPS_MAX: usize = 16;
-/// How far what an operator's command names may be from what the leader has recorded.
+/// The allowed difference between the time in an operator's set-back command and the clock time that the leader
+/// recorded.
 const SET_BACK_TOLERANCE: Duration = Duration::from_secs(60);
 
-/// What the state keeps of clocks.
+/// The replicated record of clock skew and of jumps in cluster time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogClock {
-    /// How far the log's time is ahead of the lower median of a majority's clocks, as a leader has recorded it; zero: they agree.
+    /// How far cluster time is ahead of the lower median of a majority's clocks, as recorded by a leader. Zero if they
+    /// agree.
     pub ahead: Duration,
-    /// How far the stamps of entries are ahead of the log's time, since it was set back.
+    /// The offset of log entry timestamps from cluster time. It grows each time that cluster time is set back.
     pub set_back_by: Duration,
-    /// Where time moved on by more than a minute at once, the latest last.
+    /// Forward jumps of more than a minute in cluster time, oldest first.
     pub jumps: Vec<Jump>,
 }
 
-/// Time moved on from one point to another.
+/// A forward jump in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jump {
-    /// Where it stood.
+    /// Cluster time before the jump.
     pub from: Timestamp,
-    /// Where it stood after the next entry.
+    /// Cluster time after the log entry that caused the jump.
     pub to: Timestamp,
 }
 
 impl LogClock {
-    /// The log's time of a stamp.
+    /// Converts a log entry's timestamp to cluster time.
     pub fn time_of(&self, stamp: Timestamp) -> Timestamp {
         stamp.minus(self.set_back_by)
     }
 
-    /// The stamp that gives this time.
+    /// Converts cluster time to a log entry's timestamp.
     pub fn stamp_of(&self, time: Timestamp) -> Timestamp {
         time.plus(self.set_back_by)
     }
 
-    /// The time by the servers' clocks when the log's is `now`.
+    /// Converts the cluster time `now` to the time on the servers' clocks.
     pub fn by_clocks(&self, now: Timestamp) -> Timestamp {
         now.minus(self.ahead)
     }
 
-    /// From when, and for how long, a CA certificate is signed that shall live for `ttl` from the log's time `now` on. It begins by the clocks,
-    /// as the leaves under it do: one that lives for hours begins only minutes early, and the log's time may be a day ahead. Beyond a day no
-    /// leaf is issued, and its life does not grow by a gap that may be years.
+    /// Returns the start time and TTL with which to sign a CA certificate that must be valid for `ttl` after cluster
+    /// time `now`.
+    ///
+    /// Like its leaves, the certificate is dated by the servers' clocks. Backdating alone is not enough: a certificate
+    /// with a TTL of hours is backdated by only minutes, while cluster time may be a day ahead. If the skew exceeds a
+    /// day, no leaves are issued, and the TTL is not extended by a skew that could be years.
     pub fn life_of_ca(&self, now: Timestamp, ttl: Duration) -> (Timestamp, Duration) {
         let clocks = if self.is_too_far_ahead() { now } else { self.by_clocks(now) };
         (clocks, ttl.saturating_add(now.since(clocks)))
     }
 
-    /// The time by which other servers' certificates are judged when the log's is `now`: without the jumps that the clocks have taken back.
-    /// By the log's time those would have ended, and nobody would be heard whose word the way back needs. Clocks that merely went back take
-    /// nothing away.
+    /// Returns the time at which to validate other servers' certificates: cluster time `now`, minus the jumps that the
+    /// servers' clocks have since undone.
+    ///
+    /// By cluster time those certificates could appear expired, which would lock out the servers that are needed to set
+    /// the time back. Clocks that moved backward without an earlier jump have no effect on the result.
     pub fn without_wrong_jumps(&self, now: Timestamp) -> Timestamp {
         let jumps = self.jumps.iter().filter(|jump| jump.from > Timestamp::EPOCH);
         now.minus(self.ahead.min(jumps.map(|jump| jump.to.since(jump.from)).sum()))
     }
 
-    /// Whether so much is wrong that nothing is issued.
+    /// Returns whether cluster time is so far ahead of the servers' clocks that issuance stops.
     pub fn is_too_far_ahead(&self) -> bool {
         self.ahead > AHEAD_MAX
     }
 
-    /// Whether what has ended by the log's time may not have ended.
+    /// Returns whether cluster time is too unreliable to decide that anything has expired.
     pub fn is_in_doubt(&self, now: Timestamp) -> bool {
         self.is_too_far_ahead() || self.recent_jumps(now).any(|length| length > AHEAD_MAX)
     }
 
-    /// What has ended by this time has ended for sure when the log's is `now`: all servers may have started with wrong clocks, which are set
-    /// right soon, and what was deleted meanwhile would be missing then: a revocation, or the root of leaves that live.
+    /// Returns a conservative expiry cutoff for cluster time `now`. Anything that expired by the cutoff is safe to
+    /// delete.
+    ///
+    /// All servers may have started with wrong clocks that will soon be corrected. Deleting by cluster time could then
+    /// lose a revocation, or the root of certificates that are still valid.
     pub(crate) fn surely(&self, now: Timestamp) -> Timestamp {
         if self.is_in_doubt(now) {
             return Timestamp::EPOCH;
@@ -87,8 +99,8 @@ impl LogClock {
         now.minus(self.ahead.max(self.recent_jumps(now).sum()))
     }
 
-    /// How far the log's time moved on at once within the last hour, each time. While the datacenter sleeps nobody sets clocks right: what
-    /// it jumped over since does not count.
+    /// Returns the length of each jump in cluster time within the last hour. Time skipped by later jumps does not count
+    /// toward the hour, because clocks cannot be corrected while the datacenter is down.
     fn recent_jumps(&self, now: Timestamp) -> impl Iterator<Item = Duration> {
         let slept_since = |jump: &Jump| -> Duration {
             let later = self.jumps.iter().filter(|later| later.from >= jump.to);
@@ -96,12 +108,12 @@ impl LogClock {
         };
         let grace = Parameters::current().clock_jump_grace;
         let is_recent = move |jump: &&Jump| now.since(jump.to).saturating_sub(slept_since(jump)) <= grace;
-        // A datacenter begins with a jump from the epoch, before which there was nothing.
+        // Ignore the initial jump from the epoch when the datacenter is bootstrapped. No records existed before it.
         let recent = self.jumps.iter().filter(|jump| jump.from > Timestamp::EPOCH).filter(is_recent);
         recent.map(|jump| jump.to.since(jump.from))
     }
 
-    /// Time moves on by more than a minute at once.
+    /// Records a forward jump of more than a minute.
     pub(crate) fn move_on(&mut self, from: Timestamp, to: Timestamp) {
         self.jumps.push(Jump { from, to });
         let length = |(_, jump): &(usize, &Jump)| jump.to.since(jump.from);
@@ -112,12 +124,13 @@ impl LogClock {
         }
     }
 
-    /// Where the log's time may be set back to when the clocks show `clocks`: never below where it stood before it jumped past them.
+    /// Returns the time to which cluster time may be set back when the servers' clocks read `clocks`. The result is
+    /// never earlier than the start of the jump that overtook the clocks.
     pub(crate) fn earliest(&self, clocks: Timestamp) -> Option<Timestamp> {
         Some(clocks.max(self.jump_past(clocks)?.from))
     }
 
-    /// The first jump that led past what the clocks show.
+    /// Returns the first jump that ended later than `clocks`.
     pub(crate) fn jump_past(&self, clocks: Timestamp) -> Option<Jump> {
         self.jumps.iter().find(|jump| jump.to > clocks).copied()
     }
@@ -129,19 +142,21 @@ impl LogClock {
     }
 }
 
-/// Whether `clocks`, which an operator's command names, are those of which the leader has recorded how far they are behind `now`.
+/// Returns whether `clocks`, the time in an operator's set-back command, is consistent with the skew that the leader
+/// recorded at cluster time `now`.
 pub fn is_as_recorded(clock: &LogClock, now: Timestamp, clocks: Timestamp) -> bool {
     let recorded = clock.by_clocks(now);
     clocks.since(recorded).max(recorded.since(clocks)) <= SET_BACK_TOLERANCE
 }
 
 impl State {
-    /// What is known of the log's time beside the servers' clocks.
+    /// Returns the recorded clock skew and time jumps.
     pub fn clock(&self) -> &LogClock {
         &self.clock
     }
 
-    /// The command that records how far the log's time is ahead of the clocks; `None`: it is recorded so, or cannot be yet.
+    /// Returns the command that records how far cluster time is ahead of the servers' clocks. Returns `None` if the
+    /// recorded skew is up to date, or if the feature level is too low.
     pub fn news_of_clocks(&self, ahead: Duration) -> Option<Command> {
         let (ahead, recorded) = (if ahead > AHEAD_MIN { ahead } else { Duration::ZERO }, self.clock.ahead);
         let differs = ahead.is_zero() != recorded.is_zero() || ahead.abs_diff(recorded) > AHEAD_MIN;
@@ -157,7 +172,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
     const START: Timestamp = Timestamp(1_000_000_000_000);
 
-    /// A year's run, then ten years at once.
+    /// Returns a clock that ran for a year and then jumped by ten years.
     fn jumped() -> LogClock {
         let mut clock = LogClock::default();
         clock.move_on(Timestamp::EPOCH, START);
@@ -171,7 +186,7 @@ mod tests {
         assert_eq!(clock.earliest(START.plus(DAY * 366)), Some(START.plus(DAY * 366)));
         assert_eq!(clock.earliest(START.plus(DAY * 300)), Some(START.plus(DAY * 365)));
         assert_eq!(clock.earliest(START.plus(DAY * 4015)), None);
-        // The datacenter began too late.
+        // The datacenter was bootstrapped with clocks that were ahead.
         assert_eq!(clock.earliest(START.minus(DAY)), Some(START.minus(DAY)));
     }
 

@@ -1,4 +1,5 @@
-//! What enters the log. A command carries facts that its proposer extracted: nothing here is parsed when it is applied.
+//! The commands in the Raft log. The proposer parses all input first and puts the results in the command, so applying a
+//! command involves no parsing.
 
 mod kinds;
 
@@ -30,540 +31,498 @@ use crate::{
     x509::dns_name::DnsName,
 };
 
-/// One entry of the log: proposals that are decided one after the other, each with its own outcome.
+/// One Raft log entry: a batch of proposals that are applied in order, each with its own outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The leader's time at admission.
+    /// The leader's time when it accepted the entry.
     pub stamp: Timestamp,
-    /// What was proposed; empty: the entry only carries its stamp.
+    /// The proposals. An entry without proposals only advances cluster time.
     pub proposals: Vec<Proposal>,
 }
 
 /// A command and the server that proposed it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The server: for a forwarded command that of the TLS peer, set by the receiver.
+    /// The proposing server. For a forwarded command, the receiver sets this to the authenticated TLS peer.
     pub proposer: NodeId,
-    /// What it proposes.
     pub command: Command,
 }
 
-/// How a datacenter begins.
+/// The initial state of a new datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bootstrap {
-    /// The id of this replicated cluster.
+    /// The ID of this Raft cluster.
     pub cluster: Uuid,
-    /// The datacenter's name.
     pub datacenter: Name,
-    /// The name space of every identity.
+    /// The SPIFFE trust domain of all identities.
     pub trust_domain: TrustDomain,
-    /// The level of the first server.
+    /// The feature level of the first server.
     pub feature_level: FeatureLevel,
-    /// The operator's recovery recipient, which every root key is sealed to as well.
+    /// The operator's age recipient for recovery. Every root key is also sealed to it.
     pub recovery: Option<String>,
     /// The first server, with its certificate.
     pub member: Member,
     /// The root of the server CA.
     pub server_root: NewRoot,
-    /// The CA configuration; in a secondary it holds until the primary's has come.
+    /// The CA configuration. A secondary uses it until it has replicated the primary's.
     pub config: CaConfig,
 }
 
-/// Everything that can be asked of the state.
+/// A requested change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Begins the datacenter.
+    /// Initializes the datacenter as a primary.
     Bootstrap(Box<Bootstrap>),
-    /// Raises the feature level, when every member supports it: an operator has finished an upgrade.
+    /// Raises the feature level when an operator finishes an upgrade. Every server must support the new level.
     RaiseFeatureLevel {
-        /// The level before.
+        /// The current level, for compare-and-set.
         expected: FeatureLevel,
-        /// The level after.
+        /// The new level.
         level: FeatureLevel,
     },
-    /// Makes a join token.
     CreateJoinToken(JoinToken),
-    /// Admits a server that showed a join token.
+    /// Admits a server that presented a join token.
     AdmitServer(Box<AdmitServer>),
-    /// A server tells where it is and what it understands.
+    /// Updates a server's addresses and supported feature level.
     AnnounceServer {
-        /// The server; only itself may say it.
+        /// The server, which must also be the proposer.
         node: NodeId,
-        /// Where it is reached.
         addresses: Addresses,
-        /// The highest feature level that it understands.
+        /// The highest feature level that the server supports.
         supports: FeatureLevel,
     },
-    /// A server asks for a new server certificate.
+    /// Records a server's request for a new server certificate.
     RequestServerCertificate {
-        /// The server; only itself may ask.
+        /// The server, which must also be the proposer.
         node: NodeId,
-        /// What it asks for; its revision is set by apply.
+        /// The request. The state machine sets its revision.
         request: ServerCertificateRequest,
     },
-    /// The leader answers such a request.
+    /// Records the server certificate that the leader signed for a pending request.
     RecordServerCertificate {
-        /// The server that asked.
+        /// The requesting server.
         node: NodeId,
-        /// The request that is answered.
+        /// The revision of the pending request.
         expected: Revision,
-        /// The certificate.
         certificate: ServerCertificate,
     },
-    /// An operator asks for a server's removal.
+    /// Marks a server for removal at an operator's request.
     RequestRemoval {
-        /// The server.
         node: NodeId,
     },
-    /// The leader removes a server that no Raft membership contains any more.
+    /// Deletes a server's record. The leader proposes this once the server has left the Raft membership.
     RemoveServer {
-        /// The server.
         node: NodeId,
-        /// Its record, as the leader saw it.
+        /// The revision of the server's record, for compare-and-set.
         expected: Revision,
     },
-    /// Puts a root into a bundle, as prepared.
+    /// Adds a root to a trust bundle in the prepared phase.
     PublishRoot {
-        /// Which CA.
         ca: Ca,
-        /// The root.
         root: NewRoot,
     },
-    /// Makes a prepared root the active one, and the one before it retired.
+    /// Activates a prepared root and retires the previously active root.
     ActivateRoot {
-        /// Which CA.
         ca: Ca,
-        /// The root.
         root: KeyId,
-        /// Its record, as the leader saw it.
+        /// The revision of the root's record, for compare-and-set.
         expected: Revision,
-        /// The root that was active then.
+        /// The root that the leader saw as active.
         expected_active: Option<KeyId>,
     },
-    /// Replaces the sealed key of a root by one for other servers.
+    /// Replaces a root's sealed key after the set of servers has changed.
     ResealRoot {
-        /// Which CA.
         ca: Ca,
-        /// The root.
         root: KeyId,
-        /// Its record, as the leader saw it.
+        /// The revision of the root's record, for compare-and-set.
         expected: Revision,
-        /// The key, sealed to exactly the recorded servers.
+        /// The root key, sealed to exactly the current set of servers.
         sealed: SealedKey,
     },
-    /// A server asks for an issuer; its request's revision is set by apply.
+    /// Records a server's request for an issuer certificate. The state machine sets the request's revision.
     RequestIssuer(IssuerRequest),
-    /// The leader answers such a request.
+    /// Records the issuer certificate that the leader signed for a pending request.
     RecordIssuer(SignedIssuer),
-    /// A server asks for a signed leaf to be recorded, so that it may be released.
+    /// Appends a signed leaf to the issuance log. The server releases the leaf only after this succeeds.
     RecordIssuance(Issuance),
-    /// Stops or resumes recording.
+    /// Halts or resumes issuance.
     SetHalt {
-        /// Whether nothing shall be recorded.
         halted: bool,
     },
-    /// Replaces the CA configuration, and begins the rotation that it means, or neither.
+    /// Replaces the CA configuration and, if required, starts a root rotation. The two changes are atomic.
     SetCaConfig {
-        /// The configuration before.
+        /// The revision of the current configuration, for compare-and-set.
         expected: Revision,
-        /// The values.
         config: CaConfig,
-        /// `RotationPeriod`; `None`: an operator begins each rotation.
+        /// `RotationPeriod`. `None` disables scheduled rotation.
         rotation_period: Option<Duration>,
-        /// The rotation to the root that is wanted with it, whose kind of key is that of the values.
+        /// The rotation that the new configuration requires. Its key type must match `config`.
         rotation: Option<Box<RotationRequest>>,
     },
-    /// Makes the first management token, once; or again with the reset index that the refusal named.
+    /// Creates the first management token. It succeeds only once, unless it carries the reset index from the earlier
+    /// rejection.
     BootstrapAcl {
-        /// The token.
         token: Token,
-        /// The index of the bootstrap that an operator with access to a server's disk allowed to repeat.
+        /// The reset index. An operator supplies it through a file on a server's disk to allow another bootstrap.
         reset: Option<u64>,
     },
-    /// Makes or changes a token.
+    /// Creates or updates an ACL token.
     PutToken {
-        /// The token before; zero: it must not exist.
+        /// The token's current revision, or zero if the token must not exist yet.
         expected: Revision,
-        /// The token; its times and revisions are set by apply.
+        /// The token. The state machine sets its timestamps and revisions.
         token: Token,
     },
-    /// Deletes a token.
     DeleteToken {
-        /// The token.
         accessor: AccessorId,
     },
-    /// Makes or changes a policy.
+    /// Creates or updates a policy.
     PutPolicy {
-        /// The policy before; zero: it must not exist.
+        /// The policy's current revision, or zero if the policy must not exist yet.
         expected: Revision,
-        /// The policy; its revisions are set by apply.
+        /// The policy. The state machine sets its revisions.
         policy: Policy,
     },
-    /// Deletes a policy. Tokens keep their links to it, which allow nothing any more.
+    /// Deletes a policy. Tokens keep their links to it, but the links no longer grant anything.
     DeletePolicy {
-        /// The policy.
         policy: PolicyId,
     },
-    /// Begins the datacenter as a secondary.
+    /// Initializes the datacenter as a secondary.
     BootstrapSecondary {
-        /// Its beginning; the trust domain is the primary's.
+        /// The initial state, with the primary's trust domain.
         bootstrap: Box<Bootstrap>,
-        /// The primary.
         primary: Box<Datacenter>,
     },
-    /// Makes a token with which another datacenter joins.
+    /// Creates a one-time token with which another datacenter joins.
     CreateFederationToken(FederationToken),
-    /// Admits a datacenter that showed a federation token.
+    /// Admits a datacenter that presented a federation token.
     AdmitDatacenter(Box<AdmitDatacenter>),
-    /// Another datacenter tells where it is and how its servers are known; the receiving server knows that it is that one.
+    /// Updates another datacenter's WAN addresses and server CA roots. The proposing server has authenticated that
+    /// datacenter.
     AnnounceDatacenter(Box<DatacenterFacts>),
-    /// Forgets another datacenter: its servers are let in no more.
+    /// Removes another datacenter, so that its servers can no longer connect.
     RemoveDatacenter {
-        /// Its name.
         name: Name,
     },
-    /// Records an issuer that was signed for a server of another datacenter, so that it may be released.
+    /// Records an issuer that was signed for a server in another datacenter. The issuer is released only after this
+    /// succeeds.
     RecordRemoteIssuer(Box<RemoteIssuer>),
-    /// The leader of a secondary takes over what it heard of the primary.
+    /// Applies a replication update from the primary. The leader of a secondary proposes it.
     FollowPrimary(Box<Followed>),
-    /// Another datacenter tells which servers it has: those that it removed are let in no more.
+    /// Updates the list of another datacenter's servers, so that the servers that it removed can no longer connect.
     AnnounceServersOf {
-        /// The datacenter; the receiving server knows that it is that one.
+        /// The reporting datacenter, which the proposing server has authenticated.
         datacenter: Name,
-        /// Its cluster.
+        /// The reporting datacenter's cluster ID.
         cluster: Uuid,
-        /// Its servers.
         servers: KnownServers,
     },
-    /// Makes an agent token.
     CreateAgentToken(AgentToken),
-    /// Admits an agent that showed an agent token.
+    /// Admits an agent that presented an agent token.
     AdmitAgent {
         /// The digest of the token's secret.
         secret: Digest,
-        /// The name of its host.
+        /// The agent's node name.
         node: Name,
-        /// SHA-256 of the SubjectPublicKeyInfo of its key.
+        /// SHA-256 of the agent's SubjectPublicKeyInfo.
         public_key: Digest,
     },
-    /// Removes an agent: its key is nobody's then.
+    /// Removes an agent, so that its key no longer authenticates.
     RemoveAgent {
-        /// Its name.
         node: Name,
-        /// Its record, as it was seen.
+        /// The revision of the agent's record, for compare-and-set.
         expected: Revision,
     },
-    /// Makes or changes an intention. It touches no other one, also not of the same destination, whose JWT requirement it takes over.
+    /// Creates or updates one intention. The intention inherits its destination's JWT requirement. No other intention
+    /// changes, even for the same destination.
     PutIntention {
-        /// The intention before; zero: it must not exist.
+        /// The intention's current revision, or zero if the intention must not exist yet.
         expected: Revision,
-        /// The intention; its times and revisions are set by apply.
+        /// The intention. The state machine sets its timestamps and revisions.
         intention: Box<Intention>,
     },
-    /// Deletes an intention.
     DeleteIntention {
-        /// Its destination.
         destination: Party,
-        /// Its source.
         source: Party,
     },
-    /// Makes these the intentions of a destination: those of other sources are deleted.
+    /// Replaces all intentions of a destination. Intentions for sources that are not listed are deleted.
     PutServiceIntentions {
-        /// The destination's revision before, zero: it must have none; `None`: whatever is there.
+        /// The destination's current revision, or zero if it must have no intentions yet. `None` skips the check.
         expected: Option<Revision>,
-        /// The destination.
         destination: Party,
-        /// All of them, at least one; their times and revisions are set by apply.
+        /// The complete, non-empty list of intentions. The state machine sets their timestamps and revisions.
         intentions: Vec<Intention>,
     },
     /// Deletes every intention of a destination.
     DeleteServiceIntentions {
-        /// The destination's revision before; `None`: whatever is there.
+        /// The destination's current revision, for compare-and-set. `None` skips the check.
         expected: Option<Revision>,
-        /// The destination.
         destination: Party,
     },
-    /// Revokes a leaf until its end; in the primary, for every datacenter.
+    /// Revokes a leaf until it expires. A revocation in the primary applies to every datacenter.
     RevokeLeaf {
-        /// Its serial.
         serial: Serial,
-        /// When it ends.
+        /// The leaf's expiry time.
         until: Timestamp,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// A server tells what its agents have in use: once for each bundle, never once for each agent.
+    /// Records which trust bundle a server's agents are using. A server reports once per bundle, not once per agent.
     AcknowledgeBundle {
-        /// The server; only itself may say it.
+        /// The reporting server, which must also be the proposer.
         node: NodeId,
-        /// The newest bundle that all of its agents have.
+        /// The revision of the latest trust bundle that all of the server's agents have.
         bundle: Revision,
-        /// Those that have not the newest one, after a while.
+        /// The agents that still lack the latest trust bundle after a grace period.
         lagging: LaggingAgents,
     },
-    /// Revokes an issuer until its end; in the primary, for every datacenter. Its server makes another one.
+    /// Revokes an issuer until it expires. A revocation in the primary applies to every datacenter. The issuer's server
+    /// then requests a new issuer.
     RevokeIssuer {
-        /// The issuer.
         issuer: KeyId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
-        /// Whether also while leaves under it are in use.
+        /// Whether to revoke the issuer even if its leaves are still in use.
         is_forced: bool,
     },
-    /// Begins a rotation of the mesh CA's root.
+    /// Starts a rotation of the mesh CA's root.
     StartRotation(Box<RotationRequest>),
-    /// Puts the root of a rotation into the bundle, as prepared.
+    /// Adds a rotation's new root to the trust bundle in the prepared phase.
     PublishRotationRoot {
-        /// The rotation.
+        /// The rotation's ID.
         rotation: Revision,
-        /// The rotation, as the leader saw it.
+        /// The revision of the rotation's record, for compare-and-set.
         expected: Revision,
-        /// The root.
         root: Box<NewRoot>,
     },
-    /// Records the bridge from the active root to a prepared one.
+    /// Records the certificate with which the active root cross-signs a prepared root.
     BridgeRoot {
         /// The prepared root.
         root: KeyId,
-        /// Its record, as the leader saw it.
+        /// The revision of the prepared root's record, for compare-and-set.
         expected: Revision,
-        /// The bridge.
+        /// The cross-signed certificate.
         bridge: Box<Bridge>,
     },
-    /// An operator pauses, resumes or forces a rotation.
+    /// Pauses, resumes or forces a rotation at an operator's request.
     ControlRotation {
-        /// The rotation.
+        /// The rotation's ID.
         rotation: Revision,
-        /// What to do.
         control: RotationControl,
     },
-    /// Takes a rotation back: before it activates its root that is dropped, after it the former root becomes active again.
+    /// Rolls back a rotation. Before activation, the new root is dropped. After activation, the previous root becomes
+    /// active again.
     RollBack {
-        /// The rotation, as the operator saw it: the one under way, or the last one.
+        /// The ID of the rotation that the operator saw: either the running rotation or the most recent one.
         rotation: Revision,
     },
-    /// Ends a rotation: every datacenter that can be reached issues under its root.
+    /// Completes a rotation once every reachable datacenter issues under the new root.
     FinishRotation {
-        /// The rotation.
+        /// The rotation's ID.
         rotation: Revision,
-        /// The rotation, as the leader saw it.
+        /// The revision of the rotation's record, for compare-and-set.
         expected: Revision,
     },
-    /// Takes a retired root out of the bundle: nothing depends on it.
+    /// Removes a retired root from the trust bundle once nothing depends on it.
     PruneRoot {
-        /// The root.
         root: KeyId,
-        /// Its record, as the leader saw it.
+        /// The revision of the root's record, for compare-and-set.
         expected: Revision,
     },
-    /// Marks a retired root as not to be relied on; as compromised, if a server that is recorded as in other hands can sign under it.
+    /// Marks a retired root as untrustworthy. The root is also marked as compromised if a server that was reported as
+    /// compromised can sign under it.
     TaintRoot {
-        /// The root.
         root: KeyId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// Takes a retired root out of the bundle although leaves under it have not ended.
+    /// Removes a retired root from the trust bundle even though it has unexpired leaves.
     RevokeRoot {
-        /// The root.
         root: KeyId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
-        /// Whether also while leaves under it are in use.
+        /// Whether to revoke the root even if its leaves are still in use.
         is_forced: bool,
     },
-    /// In a secondary: issuing goes on under the root that the primary has activated.
+    /// Switches a secondary to issuing under the root that the primary has activated.
     FollowActivation {
-        /// The number of the activation.
+        /// The primary's activation number.
         activation: u64,
     },
-    /// Sets how often the root is rotated by itself.
+    /// Sets the interval of scheduled root rotations.
     SetRotationPeriod {
-        /// The time from one activation to the next rotation; `None`: an operator begins each.
+        /// The time from one activation to the start of the next rotation. `None` disables scheduled rotation.
         period: Option<Duration>,
     },
-    /// Another datacenter tells where it is with the roots; the receiving server knows that it is that one.
+    /// Records another datacenter's report of its progress with each root. The proposing server has authenticated that
+    /// datacenter.
     AnnounceStanding {
-        /// The datacenter.
         datacenter: Name,
-        /// Its cluster.
+        /// The reporting datacenter's cluster ID.
         cluster: Uuid,
-        /// Where it is.
         standing: Box<Standing>,
     },
-    /// Another datacenter or an agent tells which feature level it reads; the receiving server knows that it is that one.
+    /// Records the feature level that another datacenter or an agent supports. The proposing server has authenticated
+    /// that peer.
     AnnounceReader {
-        /// Who.
         reader: Reader,
-        /// The highest level that it reads.
+        /// The highest feature level that the peer supports.
         reads: FeatureLevel,
     },
-    /// How far the log's time is ahead of the clocks of a majority.
+    /// Records how far cluster time is ahead of the clocks of a majority of servers.
     RecordClocks {
-        /// By so much; zero: they agree.
+        /// The skew, or zero if cluster time and the clocks agree.
         ahead: Duration,
     },
-    /// Sets the log's time back to what the clocks of a majority of all voters show.
+    /// Sets cluster time back to the time on the clocks of a majority of voters.
     SetTimeBack {
-        /// What they show.
+        /// The time on the majority's clocks.
         clocks: Timestamp,
     },
-    /// Deletes a one-time token of a server, a datacenter or an agent that nobody has used.
+    /// Deletes an unused one-time token: a join token, federation token or agent token.
     DeleteUnusedToken {
-        /// The digest of its secret.
+        /// The digest of the token's secret.
         secret: Digest,
     },
-    /// Puts another root in the place of the server CA's active one, at once.
+    /// Replaces the server CA's active root immediately.
     ReplaceServerRoot {
-        /// The root that was active.
+        /// The currently active root, for compare-and-set.
         expected_active: KeyId,
-        /// The new one, with a certificate of it by the former one in its chain.
+        /// The new root. Its chain contains a certificate cross-signed by the previous root.
         root: Box<NewRoot>,
     },
-    /// Takes a former root of the server CA out of the bundle.
+    /// Removes a retired root from the server CA's bundle.
     PruneServerRoot {
-        /// The root.
         root: KeyId,
-        /// Its record, as the leader saw it.
+        /// The revision of the root's record, for compare-and-set.
         expected: Revision,
     },
-    /// An operator says that a server is in other hands: the leader does what there is to do.
+    /// Records an operator's report that a server is compromised. The leader then carries out the response.
     ReportCompromise {
         /// The server's datacenter.
         datacenter: Name,
-        /// The server.
         node: NodeId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// Everything about such a server is done.
+    /// Marks the response to a compromised server as complete.
     CloseCompromise {
         /// The server's datacenter.
         datacenter: Name,
-        /// The server.
         node: NodeId,
     },
-    /// Makes a join token, and records who did.
+    /// Creates a join token and records its creator.
     CreateJoinTokenBy {
-        /// The join token.
         token: JoinToken,
-        /// The ACL token of whoever made it.
+        /// The ACL token that created the join token.
         maker: AccessorId,
     },
-    /// Makes or changes a role.
+    /// Creates or updates a role.
     PutRole {
-        /// The role before; zero: it must not exist.
+        /// The role's current revision, or zero if the role must not exist yet.
         expected: Revision,
-        /// The role; its revisions are set by apply.
+        /// The role. The state machine sets its revisions.
         role: Box<Role>,
     },
-    /// Deletes a role. Tokens keep their links to it, which allow nothing any more.
+    /// Deletes a role. Tokens keep their links to it, but the links no longer grant anything.
     DeleteRole {
-        /// The role.
         role: RoleId,
     },
-    /// Keeps the words in which the CA configuration was written.
+    /// Stores the CA configuration in the form in which it was submitted.
     DescribeCaConfig {
-        /// The configuration that they are of.
+        /// The revision of the configuration that `keys` describes.
         expected: Revision,
-        /// Its keys as a JSON object, without a private key.
+        /// The submitted settings as a JSON object, without any private key.
         keys: String,
     },
-    /// Makes or changes an auth method.
+    /// Creates or updates an auth method.
     PutAuthMethod {
-        /// The method before; zero: it must not exist.
+        /// The auth method's current revision, or zero if the method must not exist yet.
         expected: Revision,
-        /// The method; its revisions are set by apply.
+        /// The auth method. The state machine sets its revisions.
         method: Box<AuthMethod>,
     },
-    /// Deletes an auth method, its binding rules and the tokens of its logins.
+    /// Deletes an auth method, its binding rules, and the tokens that its logins created.
     DeleteAuthMethod {
-        /// Its name.
         name: Name,
     },
-    /// Makes or changes a binding rule.
+    /// Creates or updates a binding rule.
     PutBindingRule {
-        /// The rule before; zero: it must not exist.
+        /// The binding rule's current revision, or zero if the rule must not exist yet.
         expected: Revision,
-        /// The rule; its revisions are set by apply.
+        /// The binding rule. The state machine sets its revisions.
         rule: Box<BindingRule>,
     },
-    /// Deletes a binding rule. Tokens that came by it stay as they are until they end.
+    /// Deletes a binding rule. Tokens that the rule granted remain unchanged until they expire.
     DeleteBindingRule {
-        /// Its id.
         id: Uuid,
     },
-    /// Records a signed leaf that has DNS names beside its SPIFFE id.
+    /// Appends a signed leaf that has DNS names in addition to its SPIFFE ID to the issuance log.
     RecordNamedIssuance {
-        /// The leaf.
         issuance: Issuance,
-        /// Its names.
         names: BTreeSet<DnsName>,
     },
-    /// Gives a service its DNS names, and takes away those that it had.
+    /// Replaces the DNS names of a service.
     PutServiceNames {
-        /// Its names before; zero: it has none.
+        /// The current revision of the service's DNS names, or zero if it has none.
         expected: Revision,
-        /// The service, with its namespace.
+        /// The service name, including its namespace.
         #[serde(deserialize_with = "service_name")]
         service: Name,
-        /// Its names.
         names: BTreeSet<DnsName>,
-        /// Whether it may take names that another service has, or whose leaves may have them.
+        /// Whether the service may claim names that belong to another service, or that may still be in another
+        /// service's unexpired leaves.
         takes_over: bool,
     },
-    /// Records a CA provider outside of the servers, or new settings of one.
+    /// Creates an external CA provider or updates its settings.
     PutOutsideProvider {
-        /// The provider before; zero: it must not exist.
+        /// The provider's current revision, or zero if the provider must not exist yet.
         expected: Revision,
-        /// The provider; its revisions are set by apply.
+        /// The provider. The state machine sets its revisions.
         provider: Box<OutsideProvider>,
     },
-    /// Records the root that waits for a company's signature, or seals its key anew.
+    /// Records a root whose CSR is waiting to be signed by a company CA, or reseals that root's key.
     PutRequestedRoot {
-        /// The request before; zero: there must be none.
+        /// The request's current revision, or zero if no request may exist yet.
         expected: Revision,
-        /// The request; its revisions are set by apply.
+        /// The request. The state machine sets its revisions.
         requested: Box<RequestedRoot>,
     },
-    /// Discards the root that waits for a signature, with its key.
+    /// Discards the root whose CSR is waiting to be signed, together with its key.
     DeleteRequestedRoot {
-        /// The identifier of its public key.
+        /// The identifier of the root's public key.
         key: KeyId,
     },
-    /// Publishes a key by which a server is to sign JWT-SVIDs.
+    /// Publishes a key with which a server will sign JWT-SVIDs.
     PublishJwtKey(Box<JwtKey>),
-    /// Another datacenter publishes such a key; the receiving server knows that it is that one.
+    /// Confirms that another datacenter has published a JWT-SVID signing key. The proposing server has authenticated
+    /// that datacenter.
     ConfirmJwtKey {
-        /// The key.
         key: KeyId,
-        /// The datacenter.
+        /// The confirming datacenter.
         datacenter: Name,
     },
-    /// Takes such a key back: what it has signed counts no more.
+    /// Revokes a JWT-SVID signing key. Tokens that it signed are no longer accepted.
     DeleteJwtKey {
-        /// The key.
         key: KeyId,
     },
-    /// Makes or changes the bundle of another trust domain.
+    /// Creates or updates the trust bundle of a federated trust domain.
     PutFederatedBundle {
-        /// The bundle before; zero: it must not exist.
+        /// The bundle's current revision, or zero if the bundle must not exist yet.
         expected: Revision,
-        /// The bundle; its times and revisions are set by apply.
+        /// The bundle. The state machine sets its timestamps and revisions.
         bundle: Box<FederatedBundle>,
     },
-    /// Forgets another trust domain.
+    /// Deletes the trust bundle of a federated trust domain.
     DeleteFederatedBundle {
-        /// Its name.
         trust_domain: TrustDomain,
     },
-    /// Adds up who has talked to whom.
+    /// Adds observed service-to-service traffic to the totals.
     NoteFlows(Vec<Seen>),
     /// Records whether partners poll a server or a secondary datacenter for the trust bundle.
     AnnounceRefreshHint {
-        /// The server or datacenter.
         host: BundleHost,
-        /// The refresh hint that it publishes, or `None` if it is not polled.
+        /// The refresh hint that the host publishes, or `None` if partners do not poll it.
         refresh_hint: Option<Duration>,
     },
 }

@@ -1,5 +1,5 @@
-//! A server that is in other hands, until nothing that it had is worth anything: its issuers, its membership, and the roots whose keys it
-//! could open.
+//! The record of a compromised server. It is kept until the server's issuers are revoked, its membership is removed,
+//! and the roots whose keys it could unseal are replaced.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,22 +9,20 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most of them at a time: a root is replaced for all of them together.
+/// Maximum number of compromised servers that are tracked at a time. One root rotation covers all of them.
 pub const COMPROMISED_MAX: usize = 32;
 
-/// Such a server.
+/// A server that an operator has reported as compromised.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompromisedServer {
-    /// Its datacenter.
     pub datacenter: Name,
-    /// Its id there.
+    /// The server's node ID within its datacenter.
     pub node: NodeId,
-    /// Its name, if it was one of the primary's.
+    /// The server's name, if it belonged to the primary datacenter.
     pub name: Option<Name>,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// When an operator said so: set by apply.
+    /// The time of the operator's report. Set by the state machine.
     pub reported_at: Timestamp,
-    /// The entry that recorded it.
     pub created: Revision,
 }

@@ -15,7 +15,7 @@ pub fn path_error(error: &webpki::Error) -> String {
     }
 }
 
-/// The name of an enum variant in lowercase words, without its fields: `UnknownCA` becomes `unknown ca`.
+/// Converts the name of an enum variant to lowercase words and drops its fields: `UnknownCA` becomes `unknown ca`.
 pub fn variant_words(variant: &dyn Debug) -> String {
     let (mut words, mut follows_lowercase) = (String::new(), false);
     for character in format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric) {

@@ -1,5 +1,5 @@
-//! What an operator keeps outside of the servers: the CA providers that hold roots' keys, and the root whose certificate a company's own CA
-//! has yet to sign.
+//! Records for external CAs: the providers that hold root keys outside the servers, and the root whose CSR is waiting
+//! to be signed by a company CA.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,47 +10,42 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most CA providers that are recorded: each root of the bundle may have another one.
+/// Maximum number of recorded CA providers. Each root in the trust bundle may use a different one.
 pub const OUTSIDE_PROVIDERS_MAX: usize = 16;
-/// The longest name of a provider's place.
+/// Maximum length of a provider's location.
 pub const PLACE_BYTES_MAX: usize = 1024;
 
-/// A CA provider as an operator has configured it. Two of one kind serve side by side while the root moves from one to the other.
+/// An external CA provider, as configured by an operator. Two providers of the same kind coexist while the root
+/// migrates from one to the other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutsideProvider {
-    /// The name by which roots know it.
+    /// The name by which roots refer to this provider.
     pub id: String,
-    /// Its kind, such as `vault`.
+    /// The provider type, such as `vault`.
     pub kind: String,
-    /// Where it is, for people: it holds no secret.
+    /// The provider's location, for display. It contains no secrets.
     pub place: String,
-    /// Its settings as JSON, sealed to the servers, because they open the place.
+    /// The provider's settings as JSON. They contain credentials, so they are sealed to the servers.
     pub settings: SealedKey,
-    /// When an operator wrote it.
+    /// The time at which an operator configured the provider.
     pub written_at: Timestamp,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
-/// A root that has its key, and no certificate yet: a company's own CA signs the request, wherever that is.
+/// A root that has a key but no certificate yet. A company CA signs its CSR out of band.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestedRoot {
-    /// The identifier of its public key.
+    /// The identifier of the root's public key.
     pub key: KeyId,
-    /// The CA provider that holds its private key.
+    /// The CA provider that holds the private key.
     pub provider: String,
-    /// The kind of its key.
     pub key_kind: KeyKind,
     /// The PKCS#10 request.
     pub csr: Der,
-    /// Its private key, where the provider keeps it in the state.
+    /// The sealed private key, if the provider stores it in the replicated state.
     pub sealed_key: Option<SealedKey>,
-    /// When it was made.
     pub requested_at: Timestamp,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }

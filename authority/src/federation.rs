@@ -1,4 +1,5 @@
-//! Datacenters of one trust domain: who they are to each other, and how the tables of the primary are followed by the others.
+//! Multi-datacenter federation: the records of the other datacenters in the trust domain, and the messages with which
+//! secondaries replicate the primary's tables.
 
 mod history;
 mod read;
@@ -30,133 +31,119 @@ use crate::{
     trust::{FederatedBundle, JwtKey},
 };
 
-/// The most other datacenters: each server of each of them may hold a connection to each server here.
+/// Maximum number of other datacenters. Each of their servers may hold a connection to each local server.
 pub const DATACENTERS_MAX: usize = 64;
-/// The most addresses of one datacenter: one for each server.
+/// Maximum number of WAN addresses of one datacenter: one per server.
 pub const WAN_ADDRESSES_MAX: usize = MEMBERS_MAX;
-/// The most bytes of the roots of one datacenter's server CA: six, of the kind that is made. All datacenters together are one change in a
-/// follower's log, and must fit in it whatever one of them says of itself.
+/// Maximum total size of one datacenter's server CA roots, enough for six of the roots that carrack generates. The list
+/// of all datacenters is replicated as one change, which must fit in a secondary's Raft log regardless of what any
+/// datacenter reports.
 pub const SERVER_ROOTS_BYTES_MAX: usize = 4 * 1024;
-/// The most federation tokens that are neither used nor expired: an operator makes one for each datacenter.
+/// Maximum number of unused, unexpired federation tokens. An operator creates one per datacenter.
 pub const FEDERATION_TOKENS_MAX: usize = 32;
-/// How long a federation token may be good for: it is a secret that lies around.
+/// Maximum TTL of a federation token, which limits the exposure of an unused secret.
 pub const FEDERATION_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
-/// The most unexpired issuers that were signed for one other datacenter. One that asks again and again uses up its own share, never the
-/// others'.
+/// Maximum number of unexpired issuers signed for one other datacenter. A datacenter that floods requests exhausts only
+/// its own quota.
 pub const REMOTE_ISSUERS_MAX: usize = 256;
-/// The most unexpired issuers that were signed for one server of another datacenter: one that asks again and again leaves the share of
-/// each other server of its datacenter untouched.
+/// Maximum number of unexpired issuers signed for one server in another datacenter. A server that floods requests
+/// cannot exhaust the quota of the other servers in its datacenter.
 pub const REMOTE_ISSUERS_PER_SERVER_MAX: usize = REMOTE_ISSUERS_MAX / MEMBERS_MAX;
 
-/// Another datacenter of the trust domain.
+/// Another datacenter in the same trust domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Datacenter {
-    /// Its name, unique in the trust domain.
+    /// The name, unique in the trust domain.
     pub name: Name,
-    /// The id of its cluster: a datacenter that is created anew under an old name is another one.
+    /// The cluster ID. It distinguishes a recreated datacenter from an earlier one with the same name.
     pub cluster: Uuid,
-    /// The bundle of its server CA, by which its servers are known.
+    /// The roots of the datacenter's server CA, used to authenticate its servers.
     pub server_roots: Vec<Der>,
-    /// Where its servers are reached from other datacenters, as `host:port`.
+    /// The `host:port` addresses at which other datacenters reach its servers.
     pub wan_addresses: Vec<String>,
-    /// Whether the root of the trust domain lives there.
+    /// Whether this is the primary datacenter, which holds the trust domain's root key.
     pub is_primary: bool,
-    /// When it joined, or was first heard of here.
+    /// The time at which the datacenter joined, or at which the local datacenter first learned of it.
     pub joined_at: Timestamp,
-    /// The entry that recorded it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
-/// A datacenter and which servers it has.
+/// A datacenter together with its list of servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDatacenter {
-    /// The datacenter.
     pub datacenter: Datacenter,
-    /// Its servers; `None`: it has not told.
+    /// The datacenter's servers, or `None` if it has not reported them.
     pub servers: Option<KnownServers>,
 }
 
 /// A one-time token with which one named datacenter may join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FederationToken {
-    /// SHA-256 of a domain tag and the secret.
+    /// SHA-256 of a domain separation tag and the secret.
     pub secret: Digest,
     /// The name that the joining datacenter must have.
     pub datacenter: Name,
-    /// Until when it may be used, and its answer be asked for again.
+    /// The deadline for using the token, or for retrying a join that used it.
     pub expires_at: Timestamp,
-    /// The cluster that used it.
+    /// The ID of the cluster that used the token.
     pub consumed: Option<Uuid>,
-    /// The entry that made it.
     pub created: Revision,
 }
 
-/// A datacenter that asks to be admitted, as the receiving server verified it.
+/// A datacenter's join request, after verification by the receiving server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdmitDatacenter {
-    /// SHA-256 of a domain tag and the token's secret.
+    /// SHA-256 of a domain separation tag and the token's secret.
     pub secret: Digest,
-    /// What it is called and how its servers are known.
     pub facts: DatacenterFacts,
 }
 
-/// What a datacenter says of itself.
+/// The identity and addresses that a datacenter reports for itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterFacts {
-    /// Its name.
     pub name: Name,
-    /// The id of its cluster.
+    /// The datacenter's cluster ID.
     pub cluster: Uuid,
-    /// The bundle of its server CA.
+    /// The roots of the datacenter's server CA.
     pub server_roots: Vec<Der>,
-    /// Where its servers are reached from other datacenters.
+    /// The addresses at which other datacenters reach its servers.
     pub wan_addresses: Vec<String>,
 }
 
-/// An issuer that the primary signed for a server of another datacenter.
+/// An issuer that the primary signed for a server in another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteIssuer {
-    /// Its subject key identifier.
+    /// The issuer's subject key identifier.
     pub id: KeyId,
-    /// The datacenter of its server.
     pub datacenter: Name,
-    /// The server, within its datacenter.
+    /// The server's node ID within its datacenter.
     pub node: NodeId,
-    /// The root that signed it.
+    /// The root that signed the issuer.
     pub root: KeyId,
-    /// The certificate.
     pub certificate: Der,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
-    /// The entry that recorded it.
     pub created: Revision,
 }
 
-/// What of the primary the other datacenters follow; each has a stream of its own.
+/// A table that secondaries replicate from the primary. Each table has its own stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Table {
     /// Roots and CA configuration.
     Ca,
-    /// The datacenters.
     Datacenters,
-    /// All policies and roles, the DNS names of services, and what verifiers know beside the roots.
+    /// Policies, roles, DNS names of services, JWT-SVID keys and federated trust bundles.
     Policies,
-    /// The tokens that hold in every datacenter.
+    /// Global tokens, which are valid in every datacenter.
     Tokens,
-    /// All intentions.
     Intentions,
-    /// The revoked leaves.
+    /// Revoked leaves.
     Revocations,
-    /// The revoked issuers.
     RevokedIssuers,
 }
 
 impl Table {
-    /// Every table.
     pub const ALL: [Self; 7] = [
         Self::Ca,
         Self::Datacenters,
@@ -167,7 +154,7 @@ impl Table {
         Self::RevokedIssuers,
     ];
 
-    /// Its name in status and metrics.
+    /// Returns the table's name in status output and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ca => "ca",
@@ -187,146 +174,142 @@ impl fmt::Display for Table {
     }
 }
 
-/// How far a table has been followed.
+/// A secondary's replication position in one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The revision of the primary up to which every change is here; zero: nothing is.
+    /// The primary's revision up to which all changes have been replicated. Zero if nothing has been replicated.
     pub revision: Revision,
-    /// While the whole table is read: the revision at which that began. It is the next `revision` when the reading ends.
+    /// During a full sync, the revision at which the sync started. It becomes `revision` when the sync completes.
     pub reading: Option<Revision>,
-    /// While the whole table is read: the last key that is here. Otherwise: of the changes of `revision`, those up to this key are
-    /// here; `None`: all.
+    /// During a full sync, the last key that was received. Otherwise, the last key received among the changes of
+    /// `revision`, or `None` if all of them were received.
     pub after: Option<Uuid>,
 }
 
-/// A part of a whole table, in the order of its keys: of the keys in it, exactly the records that come with it are there.
+/// The key range covered by one page of a full sync. Within the range, the table contains exactly the records sent with
+/// the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The key before its first; `None`: it begins with the first key of all.
+    /// The exclusive lower bound, or `None` for the start of the table.
     pub after: Option<Uuid>,
-    /// Its last key; `None`: it ends with the last key of all.
+    /// The inclusive upper bound, or `None` for the end of the table.
     pub upto: Option<Uuid>,
 }
 
 impl Page {
-    /// Whether the key lies in it.
+    /// Returns whether `key` is within the page's range.
     pub fn contains(&self, key: Uuid) -> bool {
         self.after.is_none_or(|after| key > after) && self.upto.is_none_or(|upto| key <= upto)
     }
 }
 
-/// Roots and CA configuration, as the primary has them.
+/// The primary's roots and CA configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaTable {
-    /// The name space that the roots vouch for.
+    /// The trust domain of the roots.
     pub trust_domain: TrustDomain,
-    /// The configuration.
     pub config: CaConfig,
-    /// Every root that is not pruned, without sealed keys.
+    /// All roots that have not been pruned, without their sealed keys.
     pub roots: Vec<Root>,
-    /// The number of the last activation.
+    /// The number of the most recent root activation.
     pub activation: u64,
 }
 
-/// What the primary has switched for every datacenter.
+/// Emergency controls that the primary sets for every datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Switches {
-    /// Whether nothing is recorded anywhere.
+    /// Whether issuance is halted in every datacenter.
     pub is_halted: bool,
-    /// The retired roots that are marked as not to be relied on.
+    /// The retired roots that are marked as untrustworthy.
     pub tainted: Vec<TaintedRoot>,
 }
 
-/// What changed in a table.
+/// The payload of a replication update for one table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Nothing; the primary was heard.
+    /// No change. This is a heartbeat from the primary.
     Nothing,
-    /// All of it, without the switches: logs hold it from before they were told.
+    /// The whole CA table without [`Switches`]. This legacy form remains in older Raft logs.
     Ca(Box<CaTable>),
-    /// All of them, without their servers: logs hold it from before servers were told.
+    /// All datacenters without their servers. This legacy form remains in older Raft logs.
     Datacenters(Vec<Datacenter>),
-    /// Some policies.
+    /// A batch of policies.
     Policies {
-        /// The part of the whole that this is; `None`: single changes.
+        /// The key range during a full sync, or `None` for incremental changes.
         page: Option<Page>,
-        /// Made or changed.
+        /// Created or updated policies.
         put: Vec<Policy>,
-        /// Deleted.
         deleted: Vec<PolicyId>,
     },
-    /// Some tokens.
+    /// A batch of tokens.
     Tokens {
-        /// The part of the whole that this is; `None`: single changes.
+        /// The key range during a full sync, or `None` for incremental changes.
         page: Option<Page>,
-        /// Made or changed.
+        /// Created or updated tokens.
         put: Vec<Token>,
-        /// Deleted.
         deleted: Vec<AccessorId>,
     },
-    /// All of them, each with its servers: there are few datacenters.
+    /// All datacenters with their servers. The table is small, so it is always sent whole.
     DatacentersAndServers(Vec<KnownDatacenter>),
-    /// Some intentions.
+    /// A batch of intentions.
     Intentions {
-        /// The part of the whole that this is; `None`: single changes.
+        /// The key range during a full sync, or `None` for incremental changes.
         page: Option<Page>,
-        /// Made or changed.
+        /// Created or updated intentions.
         put: Vec<Intention>,
-        /// Deleted.
         deleted: Vec<IntentionKey>,
     },
-    /// Some revoked leaves. None is ever taken back; they end by themselves.
+    /// A batch of leaf revocations. There are no deletions, because a revocation is never undone and expires on its
+    /// own.
     Revocations {
-        /// The part of the whole that this is; `None`: single changes.
+        /// The key range during a full sync, or `None` for incremental changes.
         page: Option<Page>,
-        /// Revoked, or changed.
+        /// Created or updated revocations.
         put: Vec<Revocation>,
     },
-    /// All revoked issuers: there are few. None is ever taken back; they end by themselves.
+    /// All revoked issuers. The table is small, so it is always sent whole. A revocation is never undone and expires on
+    /// its own.
     RevokedIssuers(Vec<RevokedIssuer>),
-    /// All of it: there are few roots.
+    /// The CA table and the emergency controls. There are few roots, so the table is always sent whole.
     CaAndSwitches(Box<CaTable>, Switches),
-    /// Some policies, roles, DNS names of services, keys of JWT-SVIDs and bundles of other trust domains.
+    /// A batch of policies, roles, DNS names of services, JWT-SVID keys and federated trust bundles.
     PoliciesAndRoles {
-        /// The part of the whole that this is, of all of them; `None`: single changes.
+        /// The key range across all of these record types during a full sync, or `None` for incremental changes.
         page: Option<Page>,
-        /// The policies that were made or changed.
+        /// Created or updated policies.
         put: Vec<Policy>,
-        /// The roles that were.
+        /// Created or updated roles.
         roles: Vec<Role>,
-        /// The DNS names of services that were.
+        /// Created or updated DNS names of services.
         names: Vec<ServiceNames>,
-        /// The keys of JWT-SVIDs that were.
+        /// Created or updated JWT-SVID keys.
         keys: Vec<JwtKey>,
-        /// The bundles of other trust domains that were.
+        /// Created or updated federated trust bundles.
         bundles: Vec<FederatedBundle>,
-        /// The ids of the policies and roles that were deleted, and the keys of services that have no names any more.
+        /// The keys of the deleted records, including those of services that no longer have DNS names.
         deleted: Vec<PolicyId>,
     },
 }
 
-/// What the leader of a secondary heard of the primary.
+/// A replication update that a secondary's leader received from the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Followed {
-    /// The cluster that it was heard from.
+    /// The cluster ID of the sender.
     pub primary: Uuid,
-    /// The table.
     pub table: Table,
-    /// How far the table was followed before: another leader's progress since bounces the command.
+    /// The cursor before the update. The update is rejected if another leader has advanced the cursor in the meantime.
     pub from: Cursor,
-    /// How far it is followed then.
+    /// The cursor after the update.
     pub to: Cursor,
-    /// What changed.
     pub change: Change,
-    /// Whether that was all that the primary had then.
+    /// Whether this update brought the secondary up to date with the primary at the time of sending.
     pub is_all: bool,
 }
 
-/// How far a table is followed, and when nothing of it was missing.
+/// The replication progress of one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// How far.
     pub cursor: Cursor,
-    /// The log's time at which it was committed last that all of the table is here.
+    /// The cluster time of the last commit that confirmed that the table was up to date.
     pub heard_at: Timestamp,
 }

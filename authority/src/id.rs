@@ -1,10 +1,10 @@
-//! The ids that other records and the log refer to. None is ever used again for something else.
+//! Identifier types that records and log entries refer to. An identifier is never reused.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A server of one datacenter, from 1 upwards. An id is given once and never again, also after the server's removal.
+/// The ID of a server within its datacenter, starting at 1. An ID is never reused, even after the server is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
@@ -14,7 +14,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// The version of a record or table: the index of the log entry that wrote it last. Zero: it does not exist.
+/// The version of a record or table: the index of the Raft log entry that last wrote it. Zero means that it does not
+/// exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 
@@ -24,8 +25,8 @@ impl fmt::Display for Revision {
     }
 }
 
-/// What the state, the stored bytes and the messages between servers may contain: raised by one command, never lowered. What came
-/// with which level stands in [`crate::levels`].
+/// A version number that limits what the state, the stored data and the messages between servers may contain. A command
+/// raises it, and it is never lowered. [`crate::levels`] lists the features of each level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u32);
 
@@ -62,7 +63,7 @@ macro_rules! bytes_id {
         impl std::str::FromStr for $name {
             type Err = BadId;
 
-            /// Reads hexadecimal digits, with or without colons.
+            /// Parses hexadecimal digits, with or without colons.
             fn from_str(text: &str) -> Result<Self, BadId> {
                 parse_hex(text).map(Self).ok_or_else(|| BadId { text: text.into(), bytes: $length })
             }
@@ -71,7 +72,8 @@ macro_rules! bytes_id {
 }
 
 bytes_id!(
-    /// One store (log and high-water file) of one server: drawn when the store is made, recorded for its node id.
+    /// The ID of a server's store (its Raft log and high-water file). It is generated randomly when the store is
+    /// created, and is recorded with the server's node ID.
     StoreId, 16, ""
 );
 bytes_id!(
@@ -79,18 +81,19 @@ bytes_id!(
     Digest, 32, ""
 );
 bytes_id!(
-    /// A subject key identifier: the leftmost 160 bits of SHA-256 of the subject public key (RFC 7093 section 2, method 1).
-    /// Roots and issuers are named by it.
+    /// A subject key identifier: the leftmost 160 bits of the SHA-256 of the subject public key (RFC 7093 section 2,
+    /// method 1). It identifies roots and issuers.
     KeyId, 20, ":"
 );
 bytes_id!(
-    /// A certificate's serial number as 20 big-endian octets: 159 random bits, so positive and at most 20 octets (RFC 5280 4.1.2.2).
+    /// A certificate serial number as 20 big-endian octets. It has 159 random bits, so it is positive and fits in 20
+    /// octets (RFC 5280 4.1.2.2).
     Serial, 20, ":"
 );
 
 impl KeyId {
-    /// The name of a key whose certificate has an identifier of any length: its first 20 octets, filled up with zeros. Consul's roots have
-    /// all 32 octets of a SHA-256.
+    /// Converts a key identifier of any length by truncating or zero-padding it to 20 octets. Consul's roots use all 32
+    /// octets of a SHA-256 digest.
     pub fn of_identifier(identifier: &[u8]) -> Self {
         let mut octets = [0; 20];
         octets.iter_mut().zip(identifier).for_each(|(octet, given)| *octet = *given);
@@ -99,26 +102,26 @@ impl KeyId {
 }
 
 impl Serial {
-    /// The serial made of 160 random bits: the top bit cleared, so that it is positive, and never zero.
+    /// Creates a serial number from 160 random bits. The result is never zero, and its top bit is cleared to keep it
+    /// positive.
     pub fn from_random(mut bytes: [u8; 20]) -> Self {
         bytes[0] &= 0x7f;
         bytes[19] |= u8::from(bytes == [0; 20]);
         Self(bytes)
     }
 
-    /// The low 64 bits, which Consul's clients read as `SerialNumber`.
+    /// Returns the low 64 bits, which Consul clients read as `SerialNumber`.
     pub fn low_64_bits(&self) -> u64 {
         self.0[12..].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 }
 
-/// Text that is no id of the wanted kind.
+/// An error from parsing a hexadecimal ID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not {bytes} bytes in hexadecimal digits")]
+#[error("`{text}` is not a hexadecimal ID of {bytes} bytes")]
 pub struct BadId {
-    /// What was given.
     pub text: String,
-    /// How many bytes the id has.
+    /// The expected length of the ID.
     pub bytes: usize,
 }
 

@@ -1,5 +1,5 @@
-//! Intentions: which service may reach which, in Consul's terms. A row is one source of one destination, so that a write of one does not
-//! touch the others; who decides among them is [`decide`].
+//! Intentions, which define which service may connect to which, with Consul's semantics. Each stored intention covers
+//! one source and one destination, so writing one does not affect the others. [`decide`] evaluates them.
 
 mod authorize;
 pub mod bounds;

@@ -1,4 +1,4 @@
-//! The issuance log: every leaf that was ever released, its hash chain, and the unexpired records by whatever one asks for.
+//! The issuance log: a hash chain over every leaf ever issued, and indexes over the records of unexpired leaves.
 
 mod chain;
 mod index;

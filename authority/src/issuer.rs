@@ -1,4 +1,5 @@
-//! Issuers: each server's own CA certificate, and the requests for one. No private key is ever in either.
+//! Issuers, the per-server intermediate CA certificates that sign leaves, and the requests for them. Neither record
+//! contains a private key.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,75 +9,65 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most issuers that are recorded: each server has one or two live ones, and the retired ones stay until they expire.
+/// Maximum number of recorded issuers. Each server has one or two live issuers, and retired issuers are kept until they
+/// expire.
 pub const ISSUERS_MAX: usize = 1024;
 
-/// The most unexpired issuers of one server: it renews its own twice in their life, and once for each rotation. A server that
-/// asks again and again uses up its own share, never the others'.
+/// Maximum number of unexpired issuers per server. A server renews its issuer twice per issuer lifetime and once per
+/// root rotation. A server that floods requests exhausts only its own quota.
 pub const ISSUERS_PER_SERVER_MAX: usize = 64;
 
 /// Whether an issuer may still sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum IssuerPhase {
-    /// Its leaves are recorded.
+    /// Leaves signed by the issuer are accepted into the issuance log.
     Live,
-    /// Replaced by a newer one of its server, or its server was removed: it signs nothing more.
+    /// The issuer may no longer sign, because it was replaced or its server was removed.
     Retired,
 }
 
-/// A server's CA certificate, path length 0.
+/// A server's intermediate CA certificate, with a path length constraint of 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuer {
-    /// Its subject key identifier.
+    /// The issuer's subject key identifier.
     pub id: KeyId,
-    /// The server whose key it is.
+    /// The server that holds the private key.
     pub node: NodeId,
-    /// The root that signed it.
+    /// The root that signed the issuer.
     pub root: KeyId,
-    /// The certificate.
     pub certificate: Der,
-    /// The kind of its key.
     pub key_kind: KeyKind,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
-    /// Whether it may sign.
     pub phase: IssuerPhase,
-    /// The entry that recorded it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
-/// A server's request for an issuer under one root, until it is answered.
+/// A server's pending request for an issuer under one root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuerRequest {
-    /// The server that made the key.
+    /// The requesting server, which generated the key.
     pub node: NodeId,
-    /// The root that shall sign.
+    /// The root that should sign the issuer.
     pub root: KeyId,
     /// The PKCS#10 request.
     pub csr: Der,
-    /// The subject key identifier of its key.
+    /// The subject key identifier of the requested key.
     pub key: KeyId,
-    /// The kind of its key.
     pub key_kind: KeyKind,
-    /// The entry that holds it.
+    /// The index of the log entry that recorded the request.
     pub revision: Revision,
 }
 
-/// What the leader signed for a request.
+/// An issuer certificate that the leader signed for a pending request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedIssuer {
-    /// The server that asked.
+    /// The requesting server.
     pub node: NodeId,
-    /// The request that is answered: another one since bounces the command.
+    /// The revision of the pending request. The command is rejected if a newer request has replaced it.
     pub expected: Revision,
-    /// The certificate.
     pub certificate: Der,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
 }

@@ -1,4 +1,5 @@
-//! Kinds of keys, public keys, and the port through which private keys sign. Private keys themselves are never data here.
+//! Key types, public keys, and the [`Signer`] trait. Private keys are used only through that trait and never appear as
+//! data in this crate.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -10,7 +11,7 @@ use crate::{
     redacted::Given,
 };
 
-/// The kinds of keys that this CA makes and certifies.
+/// The key types that this CA generates and certifies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum KeyKind {
     /// ECDSA on P-256 with SHA-256.
@@ -18,7 +19,7 @@ pub enum KeyKind {
     EcP256,
     /// ECDSA on P-384 with SHA-384.
     EcP384,
-    /// Ed25519. Envoy does not take it.
+    /// Ed25519. Envoy does not support it.
     Ed25519,
     /// RSA with a 2048-bit modulus, PKCS#1 v1.5 with SHA-256.
     Rsa2048,
@@ -28,31 +29,29 @@ pub enum KeyKind {
     Rsa4096,
 }
 
-/// A pair of Consul's `PrivateKeyType` and `PrivateKeyBits` that is not accepted.
+/// An unsupported combination of Consul's `PrivateKeyType` and `PrivateKeyBits`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "private key type `{key_type}` with {bits} bits is not accepted; accepted are ec 256, ec 384, ed25519 256, rsa 2048, rsa 3072 and rsa 4096"
+    "private key type `{key_type}` with {bits} bits is not supported; use one of ec 256, ec 384, ed25519 256, rsa 2048, rsa 3072 or rsa 4096"
 )]
 pub struct UnknownKeyKind {
-    /// The type that was asked for.
     pub key_type: String,
-    /// The bits that were asked for.
     pub bits: u32,
 }
 
-/// A name of a kind of key, as commands take it, that is not accepted.
+/// An unsupported key type name, such as one given on the command line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{name}` is no kind of key that is accepted; accepted are {}", KeyKind::ALL.map(KeyKind::as_str).join(", "))]
+#[error("`{name}` is not a supported key type; use one of {}", KeyKind::ALL.map(KeyKind::as_str).join(", "))]
 pub struct UnknownKeyName {
-    /// The name, as messages show it.
+    /// The name, redacted for display.
     pub name: String,
 }
 
 impl KeyKind {
-    /// Every accepted kind.
+    /// All supported key types.
     pub const ALL: [Self; 6] = [Self::EcP256, Self::EcP384, Self::Ed25519, Self::Rsa2048, Self::Rsa3072, Self::Rsa4096];
 
-    /// Reads Consul's `PrivateKeyType` and `PrivateKeyBits`.
+    /// Converts Consul's `PrivateKeyType` and `PrivateKeyBits` to a key type.
     pub fn from_consul(key_type: &str, bits: u32) -> Result<Self, UnknownKeyKind> {
         Self::ALL
             .into_iter()
@@ -60,7 +59,7 @@ impl KeyKind {
             .ok_or_else(|| UnknownKeyKind { key_type: key_type.into(), bits })
     }
 
-    /// Consul's `PrivateKeyType`.
+    /// Returns Consul's `PrivateKeyType`.
     pub const fn consul_type(self) -> &'static str {
         match self {
             Self::EcP256 | Self::EcP384 => "ec",
@@ -69,7 +68,7 @@ impl KeyKind {
         }
     }
 
-    /// The name by which commands, messages and the wire know it.
+    /// Returns the name used on the command line, in messages and on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::EcP256 => "ec-p256",
@@ -85,7 +84,7 @@ impl KeyKind {
         format!("{}-{}", self.consul_type(), self.consul_bits())
     }
 
-    /// Consul's `PrivateKeyBits`.
+    /// Returns Consul's `PrivateKeyBits`.
     pub const fn consul_bits(self) -> u32 {
         match self {
             Self::EcP256 | Self::Ed25519 => 256,
@@ -106,7 +105,8 @@ impl fmt::Display for KeyKind {
 impl FromStr for KeyKind {
     type Err = UnknownKeyName;
 
-    /// Reads the form that `Display` writes: `ec-p256`, `ed25519`, `rsa-2048`; Consul's type and bits, as in `ec-256`, name curves too.
+    /// Parses the names that `Display` writes, such as `ec-p256`, `ed25519` and `rsa-2048`. It also accepts Consul's
+    /// type and bits, as in `ec-256`.
     fn from_str(text: &str) -> Result<Self, UnknownKeyName> {
         let is_named = |kind: &Self| kind.as_str() == text || kind.consul_name() == text;
         let shown = || Given::new(text).to_string();
@@ -114,22 +114,21 @@ impl FromStr for KeyKind {
     }
 }
 
-/// The largest certificate that is recorded: one of RSA 4096 under RSA 4096 has less than 2 KiB.
+/// Maximum size of a recorded certificate. An RSA 4096 certificate signed with RSA 4096 is under 2 KiB.
 pub const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
-/// The largest request for a certificate that is recorded; a server's own has less than 2 KiB.
+/// Maximum size of a recorded CSR. A server's own CSR is under 2 KiB.
 pub const REQUEST_BYTES_MAX: usize = 8 * 1024;
 
-/// A DER-encoded value (CSR, certificate, key info) that apply carries and never reads.
+/// A DER-encoded CSR, certificate or public key, which the state machine stores as opaque bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Der(Arc<[u8]>);
 
 impl Der {
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// SHA-256 of the bytes.
+    /// Returns the SHA-256 of the bytes.
     pub fn digest(&self) -> Digest {
         Digest(Sha256::digest(&self.0).into())
     }
@@ -159,42 +158,39 @@ impl fmt::Debug for Der {
     }
 }
 
-/// A public key of an accepted kind, as a SubjectPublicKeyInfo (RFC 5280 section 4.1.2.7).
+/// A public key of a supported type, as a SubjectPublicKeyInfo (RFC 5280 section 4.1.2.7).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PublicKey {
-    /// The kind of the key.
     pub kind: KeyKind,
     /// The DER encoding of the whole SubjectPublicKeyInfo.
     pub spki: Der,
-    /// SHA-256 of the subjectPublicKey bits, cut to 160 bits (RFC 7093 section 2, method 1).
+    /// SHA-256 of the subjectPublicKey bits, truncated to 160 bits (RFC 7093 section 2, method 1).
     pub id: KeyId,
 }
 
 impl PublicKey {
-    /// SHA-256 of the SubjectPublicKeyInfo.
+    /// Returns the SHA-256 of the SubjectPublicKeyInfo.
     pub fn digest(&self) -> Digest {
         self.spki.digest()
     }
 }
 
-/// Signs with one private key, wherever that is kept. Implemented outside of this crate.
+/// Signs with one private key, regardless of where the key is stored. Other crates implement this trait.
 pub trait Signer: Send + Sync {
-    /// The public key that belongs to it.
+    /// Returns the matching public key.
     fn public_key(&self) -> &PublicKey;
 
-    /// Signs `message` with the algorithm that belongs to the key's kind; the answer is in X.509's encoding.
+    /// Signs `message` with the algorithm for the key's type. The signature is encoded as X.509 requires.
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, SignerError>;
 }
 
-/// A private key could not sign.
+/// A failure to sign with a private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the {kind} key {id} cannot sign: {reason}")]
+#[error("signing with the {kind} key {id} failed: {reason}")]
 pub struct SignerError {
-    /// The kind of the key.
     pub kind: KeyKind,
-    /// The key.
     pub id: KeyId,
-    /// What its keeper said.
+    /// The error message from the key's backend.
     pub reason: String,
 }
 
@@ -211,7 +207,7 @@ mod tests {
         }
     }
 
-    /// Consul offers EC 224 and 521; neither is in the web's or SPIFFE's profiles.
+    /// Consul offers EC 224 and 521, but neither the Web PKI nor the SPIFFE profile includes them.
     #[test]
     fn other_kinds_are_refused_with_the_list() {
         for (key_type, bits) in

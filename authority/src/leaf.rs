@@ -1,4 +1,4 @@
-//! Leaves: who may be named in one here, and the issuer that signs them.
+//! Leaf certificates: the policy for which identities this CA certifies, and the issuer that signs them.
 
 mod issuer;
 mod names_in_use;

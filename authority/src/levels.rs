@@ -1,14 +1,17 @@
-//! Feature levels: what the log, snapshots and messages between servers may hold. A server writes nothing above its datacenter's
-//! level, which only `carrack upgrade finish` raises; until then each server can go back to the release before.
+//! Feature levels, which limit what the Raft log, snapshots and messages between servers may contain. A server writes
+//! nothing above its datacenter's level. Only `carrack upgrade finish` raises the level, and until then any server can
+//! be downgraded to the previous release.
 
-// Whoever stores or sends something new gives it a level here:
-// - Released types never change. A new command, record or nested variant stands at the END of its enum, because bincode counts
-//   variants; a new field needs a new type.
-// - Name the level as a constant below `FIRST`. `FeatureLevel::SUPPORTED` becomes that constant in the commit that completes the level.
-//   If another feature is complete first, swap the two numbers.
-// - What apply decides is part of a level too: every server must decide alike, also the older release. A new decision about an old
-//   command, or a new record beside an old one, stands behind `self.supports(LEVEL)`, for ever.
-// - Before it proposes a new command, a task asks `state.supports(LEVEL)` and goes on as before until then.
+// Everything new that is stored or sent needs a level here:
+// - Released types never change. Add a new command, record or nested variant at the END of its enum, because bincode
+//   encodes variants by index. A new field needs a new type.
+// - Define the level as a constant below `FIRST`. Set `FeatureLevel::SUPPORTED` to that constant in the commit that
+//   completes the level. If another feature is completed first, swap the two numbers.
+// - The behavior of `State::apply` is part of a level too, because every server, including older releases, must reach
+//   the same result. Gate any new behavior of an existing command, and any new record written next to an existing one,
+//   on `self.supports(LEVEL)` permanently.
+// - Before a task proposes a new command, it must check `state.supports(LEVEL)`, and keep the old behavior until that
+//   is true.
 
 mod nested;
 pub mod readers;
@@ -21,81 +24,85 @@ use crate::{
     state::StateRecord,
 };
 
-/// What commit 980312d reads, writes and decides.
+/// The formats and state machine behavior of commit 980312d.
 pub const FIRST: FeatureLevel = FeatureLevel(1);
 
-/// What commit 1419eaf reads, writes and decides.
+/// The formats and state machine behavior of commit 1419eaf.
 const SECOND: FeatureLevel = FeatureLevel(2);
-/// Messages of the consensus protocol in protobuf, where fields can be added.
+/// Raft messages are encoded in protobuf, so fields can be added to them.
 pub const OWN_MESSAGES: FeatureLevel = SECOND;
-/// Which level other datacenters and agents read is recorded.
+/// The feature level of each other datacenter and agent is recorded.
 pub const READERS: FeatureLevel = SECOND;
-/// The log's time is compared with the servers' clocks, which date leaves, and a majority of them can set it back.
+/// Cluster time is compared with the servers' clocks. Leaves are dated by those clocks, and a majority of servers can
+/// set cluster time back.
 pub const CLOCKS: FeatureLevel = SECOND;
-/// Rights and intentions are decided as Consul does: a rule counts against `global-management`, the anonymous token can have policies,
-/// destinations have no letter case.
+/// Permissions and intentions are evaluated as in Consul: rules can restrict `global-management`, the anonymous token
+/// can have policies, and destinations are case-insensitive.
 pub const RIGHTS: FeatureLevel = SECOND;
-/// What was taken back of rotations is kept, a roll back can be given up, and a revoked leaf keeps no root in the bundle.
+/// The last rolled-back rotation is recorded, a rollback can be abandoned, and a revoked leaf no longer keeps its root
+/// in the trust bundle.
 pub const ROTATIONS: FeatureLevel = SECOND;
-/// No client takes all places of a table: unused one-time tokens can be deleted, and each token has a share of the leaves.
+/// No client can fill a table: unused one-time tokens can be deleted, and each token has a quota of unexpired leaves.
 pub const SHARES: FeatureLevel = SECOND;
-/// The server CA's root is replaced.
+/// The server CA's root can be replaced.
 pub const SERVER_CA: FeatureLevel = SECOND;
-/// What is to be done about a server in other hands is recorded until it is done.
+/// The response to a compromised server is persisted, so a new leader can finish it.
 pub const COMPROMISE: FeatureLevel = SECOND;
 /// Tokens can have roles.
 pub const ROLES: FeatureLevel = SECOND;
-/// The CA configuration is kept in the words of whoever wrote it.
+/// The CA configuration is also stored in the form in which it was submitted.
 pub const WRITTEN_CONFIG: FeatureLevel = SECOND;
-/// The sources of a config entry are kept in the order in which they were written.
+/// The sources of a config entry keep the order in which they were submitted.
 pub const SOURCE_ORDER: FeatureLevel = SECOND;
-/// Workloads log in by auth methods.
+/// Workloads can log in with auth methods.
 pub const LOGINS: FeatureLevel = SECOND;
-/// It is known by whose token a server has joined.
+/// The ACL token that created each server's join token is recorded.
 pub const VOUCHERS: FeatureLevel = SECOND;
-/// There are other namespaces than `default`.
+/// Namespaces other than `default` can be created.
 pub const NAMESPACES: FeatureLevel = SECOND;
-/// The proxies of Linkerd and Istio get certificates.
+/// Linkerd and Istio proxies can obtain certificates.
 pub const PROXIES: FeatureLevel = SECOND;
-/// Services have DNS names.
+/// Services can have DNS names.
 pub const SERVICE_NAMES: FeatureLevel = SECOND;
-/// Roots lie outside of the servers.
+/// External CA providers can hold root keys.
 pub const OUTSIDE_ROOTS: FeatureLevel = SECOND;
-/// Servers sign JWT-SVIDs, and there are bundles of other trust domains.
+/// Servers sign JWT-SVIDs and store the trust bundles of federated trust domains.
 pub const TRUST: FeatureLevel = SECOND;
-/// Certificates of roots may have key identifiers of any length, and the serial number zero: Consul's have.
+/// Root certificates may have key identifiers of any length and a serial number of zero, as Consul's roots do.
 pub const KEY_IDENTIFIERS: FeatureLevel = SECOND;
-/// It is known who talks to whom.
+/// Observed service-to-service traffic is recorded.
 pub const FLOWS: FeatureLevel = SECOND;
-/// The primary knows which datacenters follow an activation that it has forgotten, and the next one is after theirs.
+/// A primary that was restored from a backup records the later root activations that secondaries report, and numbers
+/// its next activation above them.
 pub const FORGOTTEN_ACTIVATIONS: FeatureLevel = SECOND;
 
-/// The level after that of commit 1419eaf.
+/// The level that follows commit 1419eaf.
 const THIRD: FeatureLevel = FeatureLevel(3);
 /// Deleting a namespace also deletes the binding rules that name it and its observed traffic.
 pub const NAMESPACE_CLEANUP: FeatureLevel = THIRD;
-/// The entry that raised the feature level is recorded.
+/// The revision at which the feature level was raised is recorded.
 pub const UPGRADE_REVISIONS: FeatureLevel = THIRD;
-/// Every server decodes the escapes in selectors, so a selector written from here on was meant that way.
+/// Every server decodes the escapes in selectors, so a backslash in a selector written at this level is known to be an
+/// escape.
 pub const SELECTOR_ESCAPES: FeatureLevel = THIRD;
 /// The servers and datacenters that partners poll are recorded, and an operator can skip a rotation's partner wait.
 pub const PARTNER_WAIT: FeatureLevel = THIRD;
-/// The state machine refuses new JWT keys of a compromised server.
+/// The state machine rejects new JWT keys from a compromised server.
 pub const COMPROMISED_JWT_KEYS: FeatureLevel = THIRD;
-/// The keys of revoked and tainted roots are recorded permanently, and refused.
+/// The keys of revoked and tainted roots are recorded permanently and cannot be used again.
 pub const BANNED_ROOT_KEYS: FeatureLevel = THIRD;
-/// An expired server CA can be replaced right after a jump of the cluster time.
+/// An expired server CA can be replaced right after a jump in cluster time.
 pub const EXPIRED_SERVER_CA: FeatureLevel = THIRD;
 /// The source of an intention can be an identity of a federated trust domain.
 pub const FOREIGN_SOURCES: FeatureLevel = THIRD;
 
 impl FeatureLevel {
-    /// The highest level that this build reads, writes and decides.
+    /// The highest level that this build supports.
     pub const SUPPORTED: Self = THIRD;
 }
 
-/// Variants that came after [`FIRST`] to any enum inside of commands and records: the enum, the variant, its level. Commands and
-/// records themselves stand in the matches below.
+/// The variants that were added after [`FIRST`] to enums nested in commands and records. The levels of the commands and
+/// records themselves are in the `match` expressions below.
 const LATER: Later = &[
     ("Change", "PoliciesAndRoles", ROLES),
     ("Grant", "Server", PROXIES),
@@ -116,19 +123,19 @@ const LATER: Later = &[
     ("WatchKey", "ServiceNames", SERVICE_NAMES),
 ];
 
-/// The same for refusals, which are sent and not stored.
+/// The variants that were added to `Rejection` after [`FIRST`]. Rejections are sent to peers but never stored.
 const LATER_REFUSALS: Later = &[("Rejection", "LevelTooLow", SECOND), ("Rejection", "ReadersTooOld", SECOND)];
 
-/// The enum, the variant, its level.
+/// A table of (enum name, variant name, feature level).
 type Later = &'static [(&'static str, &'static str, FeatureLevel)];
 
 impl Command {
-    /// The level that a datacenter needs before this command may be written.
+    /// Returns the feature level that a datacenter needs before this command may be written to the log.
     pub fn level(&self) -> FeatureLevel {
         self.since().max(nested::level(self))
     }
 
-    /// The level that brought this kind of command.
+    /// Returns the feature level that introduced this command variant.
     const fn since(&self) -> FeatureLevel {
         match self {
             Self::Bootstrap(_)
@@ -211,12 +218,12 @@ impl Command {
 }
 
 impl StateRecord {
-    /// The level that a datacenter needs before its snapshots may hold this record.
+    /// Returns the feature level that a datacenter needs before its snapshots may contain this record.
     pub fn level(&self) -> FeatureLevel {
         self.since().max(nested::level(self))
     }
 
-    /// The level that brought this kind of record.
+    /// Returns the feature level that introduced this record variant.
     const fn since(&self) -> FeatureLevel {
         match self {
             Self::Head(_)
@@ -274,14 +281,15 @@ impl StateRecord {
 }
 
 impl WatchKey {
-    /// The level from which on snapshots may say when this table changed last.
+    /// Returns the feature level from which snapshots may record this watch key's revision.
     pub(crate) fn level(&self) -> FeatureLevel {
         nested::level(self)
     }
 }
 
 impl Outcome {
-    /// The outcome for a server that reads no more than `level`: a refusal that is newer becomes one with the same text.
+    /// Converts the outcome for a server that supports only `level`. A newer rejection becomes a generic one that
+    /// carries the same message.
     pub fn readable_at(self, level: FeatureLevel) -> Self {
         match self {
             Self::Rejected(rejection) if nested::level_among(LATER_REFUSALS, &rejection) > level => {
@@ -294,12 +302,12 @@ impl Outcome {
 }
 
 impl State {
-    /// Whether what came with this level may be written.
+    /// Returns whether the datacenter's feature level is at least `level`.
     pub fn supports(&self, level: FeatureLevel) -> bool {
         self.feature_level() >= level
     }
 
-    /// Refuses what this datacenter cannot do before its level is raised, and says what to do.
+    /// Checks that the datacenter's feature level is at least `needs`. The error explains how to upgrade.
     pub fn require(&self, needs: FeatureLevel) -> Result<(), Rejection> {
         if self.supports(needs) {
             return Ok(());
@@ -309,8 +317,8 @@ impl State {
         Err(Rejection::LevelTooLow { needs, level: self.feature_level(), older })
     }
 
-    /// Refuses a command that some server of this datacenter may not be able to read: before the log, and alike in every apply. The
-    /// bootstrap sets the level and so comes before it.
+    /// Rejects a command that some server in this datacenter might not be able to decode. The check runs before the
+    /// command enters the log, and again on every replica. It is skipped before the bootstrap, which sets the level.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
         if self.cluster().is_none() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! What is true in a datacenter, as one pure replicated function and the values it works on: no clock, no randomness, no IO.
+//! The replicated state machine of a datacenter and the types that it operates on. The crate is pure: it reads no
+//! clock, uses no randomness and performs no I/O.
 
 pub mod acl;
 pub mod agent;

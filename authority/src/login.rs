@@ -1,5 +1,6 @@
-//! Auth methods and binding rules: whose word is taken for who a workload is, and what token it gets for that. Both belong to the datacenter
-//! where they are written: each cluster has a platform of its own.
+//! Auth methods, which define the identity providers that workloads log in with, and binding rules, which define the
+//! permissions of the resulting tokens. Neither is replicated to other datacenters, because each datacenter has its own
+//! platform.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,100 +10,89 @@ use uuid::Uuid;
 
 use crate::{acl::Token, id::Revision, spiffe::Name};
 
-/// The kind of auth methods that ask Kubernetes.
+/// The type of auth methods that verify a login with the Kubernetes API.
 pub const KUBERNETES: &str = "kubernetes";
-/// The most auth methods of a datacenter.
+/// Maximum number of auth methods in a datacenter.
 pub const METHODS_MAX: usize = 256;
-/// The most binding rules of a datacenter: each login looks at all of its method's.
+/// Maximum number of binding rules in a datacenter. Each login evaluates all rules of its auth method.
 pub const RULES_MAX: usize = 4096;
-/// The longest configuration of a method: some public keys and CA certificates.
+/// Maximum size of an auth method's configuration: enough for several public keys and CA certificates.
 pub const CONFIG_BYTES_MAX: usize = 64 * 1024;
-/// The most rules of a method about namespaces.
+/// Maximum number of namespace rules of an auth method.
 pub const NAMESPACE_RULES_MAX: usize = 64;
-/// The longest selector.
 pub const SELECTOR_BYTES_MAX: usize = 8 * 1024;
-/// The longest name that a rule binds to, with its variables.
+/// Maximum length of a binding rule's bind name, including its template variables.
 pub const BIND_NAME_BYTES_MAX: usize = 512;
-/// The most tokens that one method's logins have at a time: a share, so that others find room.
+/// Maximum number of login tokens per auth method, so that one method cannot fill the token table.
 pub const LOGINS_OF_METHOD_MAX: usize = 50_000;
 
-/// Whose word is taken.
+/// An identity provider that is trusted to authenticate workloads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthMethod {
-    /// Its name, unique in the datacenter.
+    /// The name, unique in the datacenter.
     pub name: Name,
-    /// What kind of platform it is, such as `jwt`.
+    /// The auth method's type, such as `jwt`.
     pub kind: String,
-    /// A name for people.
     pub display_name: String,
-    /// What it is for.
     pub description: String,
-    /// How long a login lasts; `None`: one life of a leaf after the last leaf that it got.
+    /// The TTL of login tokens. If `None`, a token expires one `LeafCertTTL` after the last certificate issued with it.
     pub max_token_ttl: Option<Duration>,
-    /// Whether its tokens hold in every datacenter; only the primary's can.
+    /// Whether login tokens are valid in every datacenter. Only auth methods in the primary can be global.
     pub is_global: bool,
-    /// In which namespace a login's token lies: the first rule that chooses the login says it.
+    /// The rules that choose the namespace of a login token. The first matching rule wins.
     pub namespace_rules: Vec<NamespaceRule>,
-    /// Its settings as a JSON object, read by whoever takes a login.
+    /// The settings as a JSON object. The server that handles a login parses them.
     pub config: String,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
-/// The namespace of some of a method's logins.
+/// A rule that assigns matching logins to a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceRule {
-    /// Which logins; empty: all.
+    /// The expression that selects logins. An empty selector matches all logins.
     pub selector: String,
-    /// The namespace, with variables such as `${value.team}`.
+    /// The namespace, which may contain variables such as `${value.team}`.
     pub namespace: String,
 }
 
 impl AuthMethod {
-    /// Whether a token that names it is of its logins. In a secondary it may be of the primary's method of this name, which is another one.
+    /// Returns whether a login with this auth method created `token`. In a secondary, a token may instead come from the
+    /// primary's auth method of the same name.
     pub fn is_of(&self, token: &Token) -> bool {
         token.auth_method.as_ref() == Some(&self.name) && token.is_local != self.is_global
     }
 }
 
-/// What a login's token is given.
+/// The kind of grant that a binding rule adds to a login token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BindKind {
-    /// To be a service.
+    /// A service identity.
     Service,
-    /// To be a node of this datacenter.
+    /// A node identity in this datacenter.
     Node,
-    /// A role.
     Role,
-    /// A policy.
     Policy,
 }
 
-/// Who gets what of a method's logins.
+/// A rule that grants an identity, role or policy to the matching logins of an auth method.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindingRule {
-    /// Its id.
     pub id: Uuid,
-    /// What it is for.
     pub description: String,
-    /// Of which method.
+    /// The name of the auth method.
     pub method: Name,
-    /// Which logins; empty: all.
+    /// The expression that selects logins. An empty selector matches all logins.
     pub selector: String,
-    /// What they get.
     pub kind: BindKind,
-    /// Of which name, with variables such as `${value.service}`.
+    /// The name of the identity, role or policy to grant. It may contain variables such as `${value.service}`.
     pub name: String,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
 impl BindingRule {
-    /// The part of the bind name before the slash, if it has one: a namespace, or a template for one.
+    /// Returns the part of the bind name before the slash, if there is one. It is a namespace or a template for one.
     pub fn namespace(&self) -> Option<&str> {
         self.name.split_once('/').map(|(namespace, _)| namespace)
     }
@@ -116,27 +106,25 @@ pub struct Logins {
 }
 
 impl Logins {
-    /// One method.
     pub fn method(&self, name: &Name) -> Option<&Arc<AuthMethod>> {
         self.methods.get(name)
     }
 
-    /// Every method, by name.
+    /// Returns all auth methods, ordered by name.
     pub fn methods(&self) -> impl Iterator<Item = &Arc<AuthMethod>> {
         self.methods.values()
     }
 
-    /// One rule.
     pub fn rule(&self, id: &Uuid) -> Option<&Arc<BindingRule>> {
         self.rules.get(id)
     }
 
-    /// Every rule, by id.
+    /// Returns all binding rules, ordered by ID.
     pub fn rules(&self) -> impl Iterator<Item = &Arc<BindingRule>> {
         self.rules.values()
     }
 
-    /// The rules of one method.
+    /// Returns the binding rules of one auth method.
     pub fn rules_of<'a>(&'a self, method: &Name) -> impl Iterator<Item = &'a Arc<BindingRule>> + use<'a> {
         let method = method.clone();
         self.rules.values().filter(move |rule| rule.method == method)

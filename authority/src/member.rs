@@ -1,4 +1,4 @@
-//! The servers of one datacenter as the state records them: who they are, where they are, which keys are theirs.
+//! The replicated records of a datacenter's servers: their identities, addresses and keys.
 
 use std::time::Duration;
 
@@ -11,134 +11,122 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most servers that one datacenter records: five voters, and as many again while they are replaced.
+/// Maximum number of servers in a datacenter: enough for five voters and their replacements at the same time.
 pub const MEMBERS_MAX: usize = 11;
-/// The most join tokens that are neither used nor expired: an operator makes one for each server.
+/// Maximum number of unused, unexpired join tokens. An operator creates one per server.
 pub const JOIN_TOKENS_MAX: usize = 32;
-/// How long a join token may be good for.
 pub const JOIN_TOKEN_TTL_MAX: Duration = Duration::from_secs(30 * 86_400);
-/// The most removed servers that are remembered by name and store. Older ones are forgotten; their ids are never given again.
+/// Maximum number of removed servers whose name and store ID are retained. Older records are dropped, but their node
+/// IDs are still never reused.
 pub const REMOVED_MEMBERS_MAX: usize = 1_000;
-/// The highest id that the first server may have: the counter of ids never comes to its end.
+/// Maximum node ID of the first server, so that the ID counter can never overflow.
 pub const FIRST_NODE_MAX: u64 = 1 << 32;
-/// The longest address: a DNS name (253 bytes), a colon and a port.
+/// Maximum length of an address: a DNS name (253 bytes), a colon and a port.
 pub const ADDRESS_BYTES_MAX: usize = 259;
-/// The longest sealing recipient: an age X25519 recipient has 62 characters, a plugin's may have more.
+/// Maximum length of a sealing recipient. An age X25519 recipient has 62 characters, and a plugin recipient may have
+/// more.
 pub const RECIPIENT_BYTES_MAX: usize = 256;
 
-/// Where a server is reached, as `host:port`.
+/// A server's advertised addresses, each as `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
     /// Raft and cluster traffic.
     pub raft: String,
-    /// gRPC for agents and joiners.
+    /// gRPC for agents and joining servers.
     pub grpc: String,
-    /// WAN traffic with servers of other datacenters, where this server serves it.
+    /// WAN traffic with the servers of other datacenters, if this server accepts it.
     pub wan: Option<String>,
 }
 
-/// A request for a server certificate that the leader has not answered.
+/// A pending request for a server certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerCertificateRequest {
     /// The PKCS#10 request.
     pub csr: Der,
-    /// SHA-256 of its SubjectPublicKeyInfo.
+    /// SHA-256 of the request's SubjectPublicKeyInfo.
     pub public_key: Digest,
-    /// When it entered the log.
+    /// The index of the log entry that recorded the request.
     pub revision: Revision,
 }
 
-/// A server certificate, with the facts that decisions need.
+/// A server certificate, with the parsed fields that the state machine needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerCertificate {
-    /// The certificate.
     pub certificate: Der,
-    /// SHA-256 of its SubjectPublicKeyInfo.
+    /// SHA-256 of the certificate's SubjectPublicKeyInfo.
     pub public_key: Digest,
-    /// The root of the server CA that signed it.
+    /// The server CA root that signed the certificate.
     pub root: KeyId,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
 }
 
-/// A server of this datacenter.
+/// A server in this datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its id, never used again.
+    /// The node ID, which is never reused.
     pub node: NodeId,
-    /// Its name, unique among the members.
+    /// The name, unique among the datacenter's servers.
     pub name: Name,
-    /// The only store that may speak for this id.
+    /// The only store that may be used with this node ID.
     pub store: StoreId,
-    /// Where it is reached.
     pub addresses: Addresses,
     /// The age recipient that root keys are sealed to.
     pub sealing_recipient: String,
-    /// The highest feature level that it understands.
+    /// The highest feature level that the server supports.
     pub supports: FeatureLevel,
-    /// The certificate it may use on the Raft port.
+    /// The certificate that the server may use on the Raft port.
     pub certificate: Option<ServerCertificate>,
-    /// The key of the certificate before that, other than its own. A server that slept past that one is known by it until it has
-    /// heard of the new one: without it, renewing would shut out exactly the servers that renewing is for.
+    /// The key of the previous certificate, if it differs from the current key. A server that was down until after that
+    /// certificate expired authenticates with this key until it has replicated the new certificate. Otherwise, renewal
+    /// would lock out the servers that need it.
     pub former_key: Option<Digest>,
-    /// The certificate it waits for.
+    /// The pending request for a new certificate.
     pub request: Option<ServerCertificateRequest>,
-    /// An operator asked for its removal.
+    /// Whether an operator has requested the server's removal.
     pub is_leaving: bool,
-    /// When it was admitted.
     pub admitted_at: Timestamp,
-    /// The entry that admitted it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
-/// What stays of a removed server: its id and its store are refused for ever.
+/// The tombstone of a removed server. Its node ID and store are rejected permanently.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedMember {
-    /// The id.
     pub node: NodeId,
-    /// Its name then.
+    /// The server's name at the time of removal.
     pub name: Name,
-    /// Its store.
     pub store: StoreId,
-    /// When it was removed.
     pub removed_at: Timestamp,
 }
 
 /// A one-time token with which one named server may join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
-    /// SHA-256 of a domain tag and the secret.
+    /// SHA-256 of a domain separation tag and the secret.
     pub secret: Digest,
-    /// The name that the joiner must have.
+    /// The name that the joining server must have.
     pub node_name: Name,
-    /// Until when it may be used, and its answer be asked for again.
+    /// The deadline for using the token, or for retrying a join that used it.
     pub expires_at: Timestamp,
-    /// Who used it: the joiner's public key and the id it was given.
+    /// The public key digest and the assigned node ID of the server that used the token.
     pub consumed: Option<(Digest, NodeId)>,
-    /// The entry that made it.
     pub created: Revision,
 }
 
-/// A server that asks to be admitted, as the receiving server verified it.
+/// A server's join request, after verification by the receiving server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdmitServer {
-    /// SHA-256 of a domain tag and the token's secret.
+    /// SHA-256 of a domain separation tag and the token's secret.
     pub secret: Digest,
-    /// The joiner's name.
     pub name: Name,
-    /// The joiner's store.
     pub store: StoreId,
-    /// Where it will be reached.
     pub addresses: Addresses,
-    /// Its sealing recipient.
+    /// The age recipient that root keys will be sealed to.
     pub sealing_recipient: String,
-    /// The highest feature level that it understands.
+    /// The highest feature level that the joining server supports.
     pub supports: FeatureLevel,
-    /// Its request for a server certificate.
+    /// The CSR for the joining server's certificate.
     pub csr: Der,
     /// SHA-256 of the request's SubjectPublicKeyInfo.
     pub public_key: Digest,

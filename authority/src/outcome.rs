@@ -1,4 +1,5 @@
-//! What apply answers: the same on every replica. A refusal is an answer, never an error.
+//! The results of applying commands, which are identical on every replica. A rejected command is a normal outcome, not
+//! a failure of the state machine.
 
 use std::collections::BTreeSet;
 
@@ -15,27 +16,27 @@ use crate::{
     time::Timestamp,
 };
 
-/// What a command came to.
+/// The result of applying one command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It holds now; a duplicate of what already held is the same.
+    /// The command succeeded. Repeating a command that has already taken effect gives the same outcome.
     Done,
-    /// The leaf is recorded at this place of the issuance log, and may be released.
+    /// The leaf was appended to the issuance log and may be released.
     Recorded {
-        /// Its sequence.
+        /// The leaf's sequence number in the issuance log.
         sequence: u64,
     },
-    /// The server is admitted.
+    /// The server was admitted.
     Admitted {
-        /// Its id.
+        /// The node ID assigned to the server.
         node: NodeId,
     },
-    /// Nothing was changed.
+    /// The command was rejected and changed nothing.
     Rejected(Rejection),
 }
 
 impl Outcome {
-    /// The outcome as a result.
+    /// Converts the outcome to a `Result` in which a rejection is the error.
     pub fn accepted(self) -> Result<Self, Rejection> {
         match self {
             Self::Rejected(rejection) => Err(rejection),
@@ -44,74 +45,68 @@ impl Outcome {
     }
 }
 
-/// A table or record whose readers wait for its next change.
+/// A table or record that readers can watch for changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum WatchKey {
-    /// The cluster itself: feature level, halt; and time, when it moves on by more than a minute at once.
+    /// Cluster-wide state: the feature level and the halt flag. It also fires when cluster time jumps by more than a
+    /// minute.
     Cluster,
-    /// The servers, their requests and certificates.
+    /// The servers, with their certificates and certificate requests.
     Members,
-    /// The join tokens.
     JoinTokens,
     /// The roots of a CA.
     Roots(Ca),
-    /// The issuers and the requests for them.
+    /// The issuers and the pending requests for issuers.
     Issuers,
-    /// The CA configuration.
     CaConfig,
     /// The issuance log.
     Issuances,
-    /// All tokens.
     Tokens,
-    /// One token: woken, but its revision is the token's own.
+    /// One token. Its watchers are notified, but its revision is stored in the token itself.
     Token(AccessorId),
-    /// All policies.
     Policies,
     /// The other datacenters.
     Datacenters,
-    /// The federation tokens.
     FederationTokens,
     /// The issuers that were signed for other datacenters.
     RemoteIssuers,
-    /// How far the primary's tables are followed.
+    /// A secondary's replication progress.
     Followed,
-    /// The agents.
     Agents,
-    /// One agent, by its key: woken when the key is no agent's any more, which is its last change.
+    /// One agent, identified by its key. It fires when the key stops belonging to an agent, which is the last change
+    /// for that key.
     Agent(Digest),
-    /// The agent tokens.
     AgentTokens,
-    /// All intentions.
     Intentions,
-    /// The intentions of one service as destination. It has a revision of its own while it has intentions, else that of
-    /// [`WatchKey::IntentionsGone`].
+    /// The intentions of one destination service. The key has its own revision while the service has intentions, and
+    /// otherwise uses the revision of [`WatchKey::IntentionsGone`].
     IntentionsOf(DestinationKey),
-    /// The intentions of wildcards, which every destination of their namespaces may meet.
+    /// Intentions with a wildcard destination, which can apply to any service in their namespaces.
     IntentionsOfAny,
-    /// Some destination lost its last intention. Nobody waits for it.
+    /// Fires when a destination loses its last intention. It only supplies a revision and has no watchers.
     IntentionsGone,
     /// The revoked leaves.
     Revocations,
-    /// What servers said of the bundles that their agents have.
+    /// The servers' reports of which trust bundle their agents have.
     Acknowledgements,
-    /// The revoked issuers.
     RevokedIssuers,
-    /// The rotation, and where the other datacenters are with it.
+    /// The root rotation, and the progress of the other datacenters in it.
     Rotation,
     /// The DNS names of services.
     ServiceNames,
-    /// The keys of JWT-SVIDs.
+    /// The JWT-SVID signing keys.
     JwtKeys,
-    /// The bundles of other trust domains.
+    /// The trust bundles of federated trust domains.
     FederatedBundles,
-    /// Who talks to whom. Nobody waits for it.
+    /// Observed service-to-service traffic. It has no watchers.
     Flows,
-    /// The entry that raised the datacenter to this feature level; none if it began there. Recorded from level 3.
+    /// Records the revision at which the datacenter was raised to this feature level. It is absent if the datacenter
+    /// started at that level, and is recorded only from level 3.
     FeatureLevel(FeatureLevel),
 }
 
 impl WatchKey {
-    /// The intentions of exactly this destination.
+    /// Returns the watch key for the intentions of exactly this destination, with case preserved.
     pub fn intentions_of(destination: &Party) -> Self {
         match destination {
             Party::Service(name) => Self::IntentionsOf(DestinationKey::of(name)),
@@ -121,231 +116,209 @@ impl WatchKey {
         }
     }
 
-    /// The intentions of this destination, whatever its letter case: what is written of it under another name wakes, too.
+    /// Returns the case-insensitive watch key for a destination's intentions. It also fires for writes that spell the
+    /// destination in a different case.
     pub fn entry_of(destination: &Party) -> Self {
         Self::intentions_of(&destination.in_small_letters())
     }
 
-    /// Those that a connection to this service may meet: whoever decides about it waits for both.
+    /// Returns the two watch keys for the intentions that can apply to a connection to `destination`. A caller that
+    /// authorizes connections must watch both.
     pub fn intentions_matching(destination: &Name) -> [Self; 2] {
         [Self::entry_of(&Party::Service(destination.clone())), Self::IntentionsOfAny]
     }
 }
 
-/// What an entry did.
+/// The result of applying one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// One outcome for each proposal, in their order.
+    /// One outcome per proposal, in order.
     pub outcomes: Vec<Outcome>,
-    /// What changed.
+    /// The tables and records that changed.
     pub touched: BTreeSet<WatchKey>,
 }
 
-/// Why a command was refused.
+/// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Rejection {
-    /// The datacenter has not begun.
     #[error("this datacenter is not bootstrapped")]
     NotBootstrapped,
-    /// The datacenter has begun already.
-    #[error("this datacenter is bootstrapped already")]
+    #[error("this datacenter is already bootstrapped")]
     AlreadyBootstrapped,
-    /// Somebody was faster.
-    #[error("{what} {REVISION_CHANGED}{expected}{REVISION_EXPECTED}, it has {found}")]
+    /// A compare-and-set failed because of a concurrent change.
+    #[error("{what} {REVISION_CHANGED}{expected}{REVISION_EXPECTED}, but the current revision is {found}")]
     Conflict {
         /// The record or table.
         what: String,
-        /// What the proposer had seen.
+        /// The revision that the proposer saw.
         expected: Revision,
-        /// What is there.
+        /// The current revision.
         found: Revision,
     },
-    /// The record is not there.
     #[error("{what}{NOT_FOUND_SUFFIX}")]
     NotFound {
-        /// What was looked for.
+        /// A description of the missing record.
         what: String,
     },
-    /// The name or id is taken.
-    #[error("{what} exists already")]
+    /// The name or ID is already in use.
+    #[error("{what} already exists")]
     AlreadyExists {
-        /// What is there.
+        /// A description of the existing record.
         what: String,
     },
-    /// A bound would be exceeded.
-    #[error("{what} would be more than {limit}")]
+    /// The command would exceed a limit.
+    #[error("{what} would exceed the limit of {limit}")]
     LimitReached {
-        /// What is bounded.
+        /// A description of the limited quantity.
         what: String,
-        /// The bound.
         limit: u64,
     },
-    /// A value is out of its bounds.
-    #[error("{what} is not acceptable: {reason}")]
+    /// A value or operation failed validation.
+    #[error("{what} was rejected: {reason}")]
     Invalid {
-        /// The value.
+        /// A description of the value or operation.
         what: String,
-        /// Why.
         reason: String,
     },
-    /// The command is about one server and came from another.
-    #[error("only server {node} may say this, it came from server {proposer}")]
+    /// A server proposed a command that only another server may propose.
+    #[error("only server {node} may propose this command, but it came from server {proposer}")]
     WrongProposer {
-        /// The server that it is about.
+        /// The server that the command is about.
         node: NodeId,
-        /// The server that proposed it.
         proposer: NodeId,
     },
-    /// The id or store was removed and never comes back.
+    /// The node ID or store belongs to a removed server and can never be used again.
     #[error(
-        "server {node} was removed at {removed_at}: its id is never used again; join it anew with a fresh token and an empty data directory"
+        "server {node} was removed at {removed_at} and its ID is never used again; rejoin the server with a new join token and an empty data directory"
     )]
     Removed {
-        /// The server.
         node: NodeId,
-        /// When it was removed.
         removed_at: Timestamp,
     },
-    /// A server understands less than the cluster uses.
+    /// A server does not support the cluster's feature level.
     #[error(
-        "{who} understands feature level {supports}, the cluster uses {level}: install a newer carrack there first"
+        "{who} supports only feature level {supports}, but the cluster uses level {level}: install a newer carrack there first"
     )]
     TooOld {
-        /// The server.
+        /// A description of the server.
         who: String,
-        /// What it understands.
+        /// The highest level that the server supports.
         supports: FeatureLevel,
-        /// What is in use.
+        /// The level that the cluster uses.
         level: FeatureLevel,
     },
-    /// The join token is unknown, used by another server, for another name, or ended.
-    #[error("the join token is refused: {reason}; make a new one with `carrack token join --node <name>`")]
+    /// The join token is unknown, expired, already used by another server, or bound to another name.
+    #[error("the join token is refused: {reason}; create a new one with `carrack token join --node <name>`")]
     JoinTokenRefused {
-        /// Why.
         reason: String,
     },
-    /// A key is not sealed to exactly the recorded servers.
-    #[error("the sealed key names other recipients than the recorded servers and the recovery recipient")]
+    /// A key is not sealed to exactly the current set of servers.
+    #[error("the recipients of the sealed key do not match the current servers and the recovery recipient")]
     WrongRecipients,
-    /// A root is in a phase in which that cannot happen.
+    /// The operation is not allowed in the root's current phase.
     #[error("root {root} is {phase}: {reason}")]
     WrongPhase {
-        /// The root.
         root: KeyId,
-        /// Its phase.
         phase: String,
-        /// What cannot happen.
         reason: String,
     },
-    /// The CA configuration is out of its bounds.
+    /// The CA configuration is out of range.
     #[error(transparent)]
     BadCaConfig(BadCaConfig),
-    /// The serial was recorded for another certificate.
-    #[error("serial {serial} is recorded for another certificate")]
+    #[error("serial number {serial} is already recorded for another certificate")]
     SerialTaken {
-        /// The serial.
         serial: Serial,
     },
-    /// The forwarder has given up.
-    #[error("the deadline {deadline} has passed, it is {now}")]
+    /// The command's deadline has passed, so the forwarding server is no longer waiting for the result.
+    #[error("the request's deadline {deadline} has passed; cluster time is {now}")]
     DeadlinePassed {
-        /// The deadline.
         deadline: Timestamp,
-        /// The log's time.
+        /// The current cluster time.
         now: Timestamp,
     },
-    /// Nothing is recorded.
-    #[error("issuing is halted; an operator resumes it with `carrack ca unhalt`")]
+    /// Issuance is halted.
+    #[error("issuing is halted; an operator can resume it with `carrack ca unhalt`")]
     Halted,
-    /// The issuer may not sign.
-    #[error("issuer {issuer} may not sign: {reason}")]
+    #[error("issuer {issuer} is not allowed to sign: {reason}")]
     IssuerRefused {
-        /// The issuer.
         issuer: KeyId,
-        /// Why.
         reason: String,
     },
-    /// The dates are outside of what the stamp, the TTL and the issuer allow.
-    #[error("the certificate's dates {not_before} to {not_after} are refused: {reason}")]
+    /// The certificate's validity period is inconsistent with the entry's timestamp, the TTL or the issuer's validity
+    /// period.
+    #[error("the certificate's validity period {not_before} to {not_after} was rejected: {reason}")]
     DatesRefused {
-        /// The first second.
         not_before: Timestamp,
-        /// The last second.
         not_after: Timestamp,
-        /// Why.
         reason: String,
     },
-    /// The grant does not hold for the identity.
+    /// The grant does not authorize the requested identity.
     #[error("{PERMISSION_DENIED}{reason}")]
     GrantRefused {
-        /// Why.
         reason: String,
     },
-    /// ACLs were bootstrapped before.
+    /// The ACL system has already been bootstrapped.
     #[error(
-        "{PERMISSION_DENIED}{BOOTSTRAP_NOT_ALLOWED} (reset index: {reset_index}); if every management token is lost, write \
-         {reset_index} into the file acl-bootstrap-reset in the data directory of this server, and ask it again"
+        "{PERMISSION_DENIED}{BOOTSTRAP_NOT_ALLOWED} (reset index: {reset_index}); if all management tokens are lost, write {reset_index} to the file acl-bootstrap-reset in this server's data directory, and repeat the request on this server"
     )]
     AclBootstrapped {
-        /// The index to name in a reset.
+        /// The index that an operator must supply to reset the bootstrap.
         reset_index: u64,
     },
-    /// A record that carrack itself keeps.
+    /// The command tried to change a built-in record.
     #[error("{what} is built in and cannot be changed or deleted")]
     BuiltIn {
-        /// The record.
         what: String,
     },
-    /// What holds in every datacenter is written in the primary.
-    #[error("{what} can be changed in the primary datacenter `{primary}` alone; this one is a secondary")]
+    /// The command tried to change globally replicated data in a secondary datacenter.
+    #[error("{what} can be changed only in the primary datacenter `{primary}`; this datacenter is a secondary")]
     InSecondary {
-        /// What was to be written.
+        /// A description of the data.
         what: String,
-        /// The primary.
         primary: Name,
     },
-    /// The federation token is unknown, used by another datacenter, for another name, or ended.
+    /// The federation token is unknown, expired, already used by another datacenter, or bound to another name.
     #[error(
-        "the federation token is refused: {reason}; make a new one in the primary with `carrack federation token --datacenter <name>`"
+        "the federation token is refused: {reason}; create a new one in the primary datacenter with `carrack federation token --datacenter <name>`"
     )]
     FederationTokenRefused {
-        /// Why.
         reason: String,
     },
-    /// An agent token does not let in.
-    #[error("the agent token is refused: {reason}; make another one with `carrack token agent`")]
+    /// The agent token is not valid for this join.
+    #[error("the agent token is refused: {reason}; create a new one with `carrack token agent`")]
     AgentTokenRefused {
-        /// Why.
         reason: String,
     },
-    /// The datacenter's level is below what the command needs. Only who knows a newer command can be answered so.
+    /// The datacenter's feature level is too low for the command. Only a peer that knows the newer command can receive
+    /// this rejection.
     #[error(
-        "this needs feature level {needs}, and the datacenter uses {level}: {}`carrack upgrade finish`, then try again",
+        "this operation needs feature level {needs}, but the datacenter uses level {level}: {}`carrack upgrade finish`, then try again",
         upgrades(older)
     )]
     LevelTooLow {
-        /// The level of the command.
+        /// The level that the command requires.
         needs: FeatureLevel,
-        /// What is in use.
+        /// The level that the datacenter uses.
         level: FeatureLevel,
-        /// The servers that support less than the command needs.
+        /// The servers that do not support the required level.
         older: Vec<Name>,
     },
-    /// Other datacenters or agents would misread what is asked for. Only who knows a newer command can be answered so.
-    #[error("this needs feature level {needs} in every datacenter and agent: install a newer carrack {}", places(datacenters, agents, *more))]
+    /// Other datacenters or agents are too old to interpret the change correctly. Only a peer that knows the newer
+    /// command can receive this rejection.
+    #[error("this operation needs feature level {needs} in every datacenter and agent: install a newer carrack {}", places(datacenters, agents, *more))]
     ReadersTooOld {
-        /// The level that they must read.
+        /// The level that every datacenter and agent must support.
         needs: FeatureLevel,
-        /// The datacenters that read less.
+        /// The datacenters that do not support the required level.
         datacenters: Vec<Name>,
-        /// The first agents that read less.
+        /// The first few agents that do not support the required level.
         agents: Vec<Name>,
-        /// How many further agents there are.
+        /// The number of outdated agents that are not listed in `agents`.
         more: u64,
     },
 }
 
-/// Where a newer release is missing.
+/// Lists the datacenters and agent hosts that need a newer release, for an error message.
 fn places(datacenters: &[Name], agents: &[Name], more: u64) -> String {
     let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let mut places = Vec::new();
@@ -359,7 +332,7 @@ fn places(datacenters: &[Name], agents: &[Name], more: u64) -> String {
     places.join(", and ")
 }
 
-/// What comes before the raise, up to its command.
+/// Returns the part of the upgrade advice that precedes `carrack upgrade finish`.
 fn upgrades(older: &[Name]) -> String {
     if older.is_empty() {
         return "run ".into();
@@ -369,7 +342,7 @@ fn upgrades(older: &[Name]) -> String {
 }
 
 impl Rejection {
-    /// A stable name for metrics and machine-readable answers.
+    /// Returns a stable error code for metrics and machine-readable responses.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::NotBootstrapped => "not_bootstrapped",

@@ -10,7 +10,8 @@ use crate::x509::signature;
 /// Signature verifiers, one for each algorithm.
 pub type Verifiers = &'static [&'static dyn SignatureVerificationAlgorithm];
 
-/// All servers of a federation must use the same values, because the state machine reads some of them.
+/// Internal limits and hooks. All servers in a federation must use the same values, because the state machine reads
+/// some of them.
 #[derive(Clone, Copy, Debug)]
 pub struct Parameters {
     /// The maximum number of records in one change that the primary sends to a secondary.
@@ -46,7 +47,7 @@ impl Parameters {
         signature_verifiers: signature::ALL,
     };
 
-    /// The parameters of this process. They cannot change after the first call.
+    /// Returns the parameters of this process. They cannot change after the first call.
     pub fn current() -> &'static Self {
         CURRENT.get_or_init(|| Self::DEFAULT)
     }

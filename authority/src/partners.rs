@@ -15,10 +15,10 @@ use crate::{
 
 /// The number of refresh intervals between the publication of a root and its activation. A partner may miss two polls.
 pub const PARTNER_WAIT_INTERVALS: u32 = 3;
-/// The longest refresh hint. It delays each rotation by three days.
+/// The maximum refresh hint. A hint this long delays each rotation by three days.
 pub const REFRESH_HINT_MAX: Duration = Duration::from_secs(86_400);
 
-/// A place from which partners fetch the trust bundle.
+/// A server or datacenter from which partners fetch the trust bundle.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BundleHost {
     /// A server of this datacenter.
@@ -27,7 +27,7 @@ pub enum BundleHost {
     Datacenter(Name, Uuid),
 }
 
-/// The replicated state of the partner wait.
+/// The replicated state that controls how long a rotation waits for partners to fetch the new root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartnerPolling {
     /// The refresh hint of each host that partners poll. There is at most one entry for each server and datacenter.

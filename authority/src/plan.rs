@@ -1,4 +1,5 @@
-//! The leader's decisions, as pure functions from what was observed to what shall be done next. They hold no state and read no clock.
+//! The leader's decisions, written as pure functions from the observed state to the next action. The functions keep no
+//! state and read no clock.
 
 pub mod acknowledge;
 pub mod compromise;

@@ -1,42 +1,43 @@
-//! Text that somebody gave, as messages show it. People paste keys and tokens where names belong: what may be a secret is said by its kind
-//! and its length, and never repeated.
+//! Redacts user input in messages. Users sometimes paste a key or token where a name belongs, so input that may be a
+//! secret is described only by its kind and length.
 
 use std::fmt;
 
 use uuid::Uuid;
 
-/// The longest text that is repeated: longer ones are no names that a person reads.
+/// Maximum length of input that is echoed. Longer input is unlikely to be a name.
 const REPEATED_CHARACTERS_MAX: usize = 128;
-/// Random characters stand in runs of at least this many: the shortest part of a UUID that is long enough to find it by.
+/// Minimum length of a run of characters that can count as random. It is the length of the shortest UUID group that is
+/// enough to identify the UUID.
 const RUN_CHARACTERS_MIN: usize = 8;
-/// Runs of at least this many are of one kind of character in names, and of several in keys.
+/// From this length, a run counts as random after a single change of character class. Such long runs use one class in
+/// names, but several in keys.
 const LONG_RUN_CHARACTERS: usize = 16;
 
-/// What a text is called that has no mark of a secret.
-pub const UNMARKED: &str = "a text";
+/// The description of a possible secret that has no known marker.
+pub const UNMARKED: &str = "a value";
 
-/// Marks of secrets, in capital letters, and what they are.
+/// Uppercase markers that identify secrets, each with a description of the secret.
 const MARKS: [(&str, &str); 7] = [
     ("PRIVATE KEY", "a private key"),
     ("AGE-SECRET-KEY", "an age identity, which is a secret key"),
     ("CARRACK-JOIN-", "a join token"),
     ("CARRACK-AGENT-", "an agent token"),
     ("CARRACK-FEDERATION-", "a federation token"),
-    ("-----BEGIN", "a PEM text"),
-    ("HVS.", "a token of Vault"),
+    ("-----BEGIN", "a PEM block"),
+    ("HVS.", "a Vault token"),
 ];
 
-/// A text that somebody gave, in a message.
+/// User input that is redacted when displayed if it may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Given<'a>(&'a str);
 
 impl<'a> Given<'a> {
-    /// The text as messages show it.
     pub const fn new(text: &'a str) -> Self {
         Self(text)
     }
 
-    /// What it seems to be, if it may be a secret.
+    /// Returns a description of the input if it may be a secret, or `None` if it is safe to display.
     pub fn secret_kind(self) -> Option<&'static str> {
         let capitals = self.0.to_ascii_uppercase();
         let marked = MARKS.iter().find(|(mark, _)| capitals.contains(mark)).map(|(_, kind)| *kind);
@@ -58,12 +59,14 @@ impl fmt::Display for Given<'_> {
     }
 }
 
-/// Characters of base64 and of hexadecimal digits, but for the slash: it parts the names in a URI, and a key is long enough without.
+/// Returns whether a character can appear in a base64 or hexadecimal key. The slash is excluded because it separates
+/// names in URIs, and keys have long enough runs without it.
 const fn is_of_a_key(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '+' | '=')
 }
 
-/// Whether a run of such characters is no word. Letters and digits change places all the time in what is random.
+/// Returns whether a run of key characters looks random rather than like a word. Random text switches often between
+/// lowercase letters, uppercase letters and digits.
 fn looks_random(run: &str) -> bool {
     let kind = |byte: u8| match byte {
         b'a'..=b'z' => 0,
@@ -72,7 +75,7 @@ fn looks_random(run: &str) -> bool {
         _ => 3,
     };
     let kinds: Vec<u8> = run.bytes().map(kind).collect();
-    // A capital letter begins a word.
+    // A change from uppercase to lowercase does not count, because it is the start of a capitalized word.
     let changes = kinds.windows(2).filter(|pair| pair[0] != pair[1] && *pair != [1, 0]).count();
     (run.len() >= RUN_CHARACTERS_MIN && changes >= 2) || (run.len() >= LONG_RUN_CHARACTERS && changes >= 1)
 }

@@ -1,5 +1,5 @@
-//! Revoked leaves and issuers: serials, and key ids of issuers, that `authorize` refuses from the moment that they are here, until the
-//! certificate would have ended anyway. They hold in every datacenter.
+//! Revoked leaves (by serial number) and issuers (by key ID). `authorize` rejects them as soon as they are recorded,
+//! and until the certificate expires. Revocations apply in every datacenter.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -13,19 +13,21 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most leaves that are revoked at a time: a whole compromised issuer is not revoked leaf by leaf.
+/// Maximum number of leaves that are revoked at a time. A compromised issuer should be revoked as a whole, not leaf by
+/// leaf.
 pub const REVOCATIONS_MAX: usize = 100_000;
-/// The most issuers that are revoked at a time: a server in other hands has a few, and a root is replaced rather than all of its issuers.
+/// Maximum number of issuers that are revoked at a time. A compromised server has only a few issuers, and a root should
+/// be replaced instead of revoking all its issuers.
 pub const REVOKED_ISSUERS_MAX: usize = 256;
-/// The longest reason.
 pub const REASON_BYTES_MAX: usize = 256;
 
-/// What a revocation is called where only a key of fixed size fits: in histories, and in cursors of those who follow the table.
+/// A fixed-size key for a revocation, used in change histories and replication cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RevocationKey(pub Uuid);
 
 impl RevocationKey {
-    /// The key of this serial's: the first half of SHA-256 over a domain tag and the serial.
+    /// Computes the key for a serial number: the first 128 bits of the SHA-256 of a domain separation tag and the
+    /// serial number.
     pub fn of(serial: &Serial) -> Self {
         let digest: [u8; 32] =
             Sha256::new().chain_update(b"carrack revocation v1\0").chain_update(serial.0).finalize().into();
@@ -38,39 +40,35 @@ impl RevocationKey {
 /// A revoked leaf.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// Its serial.
     pub serial: Serial,
-    /// When the leaf ends, and this is forgotten.
+    /// The leaf's expiry time, after which the revocation is deleted.
     pub until: Timestamp,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// When it was revoked: set by apply.
+    /// Set by the state machine.
     pub revoked_at: Timestamp,
-    /// The entry that recorded it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
 impl Revocation {
-    /// Its key.
     pub fn key(&self) -> RevocationKey {
         RevocationKey::of(&self.serial)
     }
 }
 
-/// A revoked issuer: nothing that it has signed is accepted where its leaves are shown whole.
+/// A revoked issuer. Its leaves are rejected wherever the full certificate is available for checking.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedIssuer {
-    /// Its subject key identifier: the authority key identifier of what it has signed.
+    /// The issuer's subject key identifier, which is the authority key identifier in its leaves.
     pub issuer: KeyId,
-    /// The root that signed it.
+    /// The root that signed the issuer.
     pub root: KeyId,
-    /// When the issuer ends, and this is forgotten.
+    /// The issuer's expiry time, after which the revocation is deleted.
     pub until: Timestamp,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// When it was revoked: set by apply.
+    /// Set by the state machine.
     pub revoked_at: Timestamp,
 }
 
@@ -83,7 +81,7 @@ impl RevokedIssuers {
         self.0.insert(revoked.issuer, revoked)
     }
 
-    /// Forgets some; whether there were any.
+    /// Removes the revocations that match a predicate. Returns whether any were removed.
     pub(crate) fn forget(&mut self, is_meant: impl Fn(&RevokedIssuer) -> bool) -> bool {
         let gone: Vec<KeyId> = self.0.values().filter(|it| is_meant(it)).map(|it| it.issuer).collect();
         for issuer in &gone {
@@ -92,17 +90,15 @@ impl RevokedIssuers {
         !gone.is_empty()
     }
 
-    /// The revocation of this issuer.
     pub fn find(&self, issuer: &KeyId) -> Option<&Arc<RevokedIssuer>> {
         self.0.get(issuer)
     }
 
-    /// Every one, by issuer.
+    /// Returns all revoked issuers, ordered by key ID.
     pub fn all(&self) -> impl Iterator<Item = &Arc<RevokedIssuer>> {
         self.0.values()
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.0.len()
     }
@@ -138,7 +134,7 @@ impl Revocations {
         Some(gone)
     }
 
-    /// Forgets those that ended before this moment, and names their leaves.
+    /// Removes the revocations that expired before `now`, and returns their serial numbers.
     pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<Serial> {
         let mut ended = Vec::new();
         while let Some((_, key)) = self.by_end.get_min().copied().filter(|(until, _)| *until < now) {
@@ -147,28 +143,25 @@ impl Revocations {
         ended
     }
 
-    /// That of a serial.
     pub fn of_serial(&self, serial: &Serial) -> Option<&Arc<Revocation>> {
         self.by_serial.get(serial)
     }
 
-    /// The one of this key.
     pub fn of_key(&self, key: RevocationKey) -> Option<&Arc<Revocation>> {
         self.by_key.get(&key)
     }
 
-    /// Every one, by key.
+    /// Returns all revocations, ordered by key.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Revocation>> {
         self.by_key.values()
     }
 
-    /// Every one after a key, by key.
+    /// Returns the revocations whose keys sort after `key`, in order.
     pub fn after(&self, key: Option<RevocationKey>) -> impl Iterator<Item = &Arc<Revocation>> {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_key.range((start, Bound::Unbounded)).map(|(_, revocation)| revocation)
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.by_key.len()
     }

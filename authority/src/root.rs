@@ -1,4 +1,5 @@
-//! Roots and their life: prepared, active, retired, pruned. The mesh CA and the server CA are two sets of the same shape.
+//! Root certificates and their lifecycle: prepared, active, retired, pruned. The mesh CA and the server CA each have
+//! their own set of roots.
 
 use std::sync::Arc;
 
@@ -11,40 +12,41 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most roots of a set that are not pruned: one active, one prepared, and the retired ones that still drain.
+/// Maximum number of roots in one CA's bundle: one active, one prepared, and the retired roots that are still draining.
 pub const ROOTS_MAX: usize = 10;
-/// The most root keys that can be banned. Bans are permanent, so no root can be published beyond that: one ban a day lasts for 270 years.
+/// Maximum number of banned root keys. Bans are permanent, so no more roots can be published once the limit is reached.
+/// At one ban per day, that takes 270 years.
 pub const BANNED_ROOT_KEYS_MAX: usize = 100_000;
 
-/// The longest name of a CA provider.
+/// Maximum length of a CA provider's name.
 pub const PROVIDER_BYTES_MAX: usize = 64;
-/// The most certificates above a root that are served with it.
+/// Maximum number of parent certificates that are served with a root.
 pub const ROOT_CHAIN_MAX: usize = 4;
-/// The largest sealed key: an RSA 4096 key has less than 3 KiB, and each of the few slots some hundred bytes.
+/// Maximum size of a sealed key. An RSA 4096 key is under 3 KiB, and each recipient adds a few hundred bytes.
 pub const SEALED_KEY_BYTES_MAX: usize = 64 * 1024;
 
-/// Which of the two CAs a root belongs to.
+/// The CA that a root belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Ca {
-    /// The mesh CA: issuers and leaves.
+    /// The mesh CA, which signs issuers and, through them, leaves.
     Mesh,
-    /// The server CA of this datacenter: transport between its servers.
+    /// This datacenter's server CA, which secures connections to its servers.
     Server,
 }
 
-/// The life of a root.
+/// The phase of a root's lifecycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RootPhase {
-    /// In the bundle; signs issuers, but no leaf is issued under it.
+    /// The root is in the trust bundle and signs issuers, but no leaves are issued under it yet.
     Prepared,
-    /// In the bundle; leaves are issued under it. At most one of a set.
+    /// Leaves are issued under the root. Each CA has at most one active root.
     Active,
-    /// In the bundle; signs nothing more.
+    /// The root is still in the trust bundle, but no longer signs anything.
     Retired,
 }
 
 impl RootPhase {
-    /// The phase in lower case.
+    /// Returns the phase's name in lowercase.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Prepared => "prepared",
@@ -54,74 +56,67 @@ impl RootPhase {
     }
 }
 
-/// A private key sealed to servers and to the operator's recovery recipient (age format).
+/// A private key that is encrypted with age to the servers and to the operator's recovery recipient.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedKey {
     /// The age file.
     pub ciphertext: Der,
-    /// Each server that can open it, with the recipient it was sealed to, in ascending order of the ids.
+    /// The node ID and age recipient of each server that can unseal the key, sorted by node ID.
     pub slots: Vec<(NodeId, String)>,
     /// The operator's recovery recipient, if there is one.
     pub recovery: Option<String>,
 }
 
 impl SealedKey {
-    /// Whether the server has a slot.
+    /// Returns whether the key is sealed to the server.
     pub fn has_slot(&self, node: NodeId) -> bool {
         self.slots.iter().any(|(slot, _)| *slot == node)
     }
 }
 
-/// A root's cross-signed certificate by the root before it: it leads verifiers that know only that one to this one.
+/// A certificate for a root that is cross-signed by the previous root. It lets verifiers that trust only the previous
+/// root accept chains under the new one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bridge {
-    /// The certificate.
     pub certificate: Der,
-    /// The root that signed it.
+    /// The previous root, which signed the certificate.
     pub signed_by: KeyId,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
 }
 
-/// A root as its provider made it, before it is published.
+/// A root as its provider generated it, before it is published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRoot {
-    /// Its subject key identifier.
+    /// The root's subject key identifier.
     pub id: KeyId,
-    /// The CA provider that holds its key.
+    /// The CA provider that holds the private key.
     pub provider: String,
-    /// The certificate: self-signed, or an intermediate of the operator's own root.
+    /// The certificate, which is either self-signed or an intermediate under the operator's own CA.
     pub certificate: Der,
-    /// The certificates above it that are served with it, the nearest first; empty when it is self-signed.
+    /// The parent certificates that are served with the root, nearest first. Empty for a self-signed root.
     pub chain: Vec<Der>,
-    /// The kind of its key.
     pub key_kind: KeyKind,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
-    /// Its key, where the provider keeps it in the state.
+    /// The sealed private key, if the provider stores it in the replicated state.
     pub sealed_key: Option<SealedKey>,
 }
 
 /// A trust anchor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Root {
-    /// What its provider made.
+    /// The certificate and key, as the provider generated them.
     pub made: NewRoot,
-    /// Where it is in its life.
     pub phase: RootPhase,
-    /// The number of its last activation; zero before the first.
+    /// The number of the root's most recent activation, or zero if it was never active.
     pub activation: u64,
-    /// The cross-signed certificate by the root before it.
+    /// The certificate with which the previous root cross-signed this one.
     pub bridge: Option<Bridge>,
-    /// When it entered its phase.
+    /// The time at which the root entered its current phase.
     pub phase_since: Timestamp,
-    /// The entry that published it.
+    /// The revision at which the root was published.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
@@ -129,29 +124,29 @@ pub struct Root {
 #[derive(Clone, Debug, Default)]
 pub struct RootSet {
     pub(crate) roots: OrdMap<KeyId, Arc<Root>>,
-    /// The number of the last activation; it only grows.
+    /// The number of the most recent activation. It never decreases.
     pub(crate) activation: u64,
 }
 
 impl RootSet {
-    /// The root under which leaves are issued.
+    /// Returns the root under which leaves are issued.
     pub fn active(&self) -> Option<&Arc<Root>> {
         self.roots.values().find(|root| root.phase == RootPhase::Active)
     }
 
-    /// One root.
     pub fn find(&self, id: &KeyId) -> Option<&Arc<Root>> {
         self.roots.get(id)
     }
 
-    /// The bundle: every root that is not pruned, the active one first, then by the entry that published them.
+    /// Returns the trust bundle, which is every root that has not been pruned. The active root comes first, followed by
+    /// the others in order of publication.
     pub fn bundle(&self) -> Vec<Arc<Root>> {
         let mut roots: Vec<_> = self.roots.values().cloned().collect();
         roots.sort_by_key(|root| (root.phase != RootPhase::Active, root.created, root.made.id));
         roots
     }
 
-    /// The number of the last activation.
+    /// Returns the number of the most recent activation.
     pub const fn activation(&self) -> u64 {
         self.activation
     }

@@ -1,5 +1,6 @@
-//! The rotation of the mesh CA's root: what is wanted, how far it is, and what each datacenter has said of itself. One at a time, from the
-//! moment it begins until every datacenter that can be reached issues under the new root; what is left of the former one drains behind it.
+//! The records of a mesh CA root rotation: the request, its progress, and the progress that each datacenter reports.
+//! Only one rotation runs at a time. It finishes when every reachable datacenter issues under the new root, and the
+//! leaves under the old root drain afterward.
 
 use std::{fmt, time::Duration};
 
@@ -12,53 +13,58 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most retired roots: with the active one and a prepared one they are all that a bundle may have.
+/// Maximum number of retired roots. The remaining two places in the trust bundle are for the active root and a prepared
+/// root.
 pub const RETIRED_MAX: usize = ROOTS_MAX - 2;
-/// How long a rotation waits for those that do not answer before it says that an operator has to decide.
+/// The default time that a rotation waits for acknowledgements before it reports that an operator must decide.
 pub const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// The longest such wait: after it most issuers of a datacenter that is cut off have ended anyway.
+/// Maximum acknowledgement timeout. By then, most issuers of a partitioned datacenter have expired anyway.
 pub const ACK_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
-/// A datacenter that has not been heard for so long is not waited for with what only the reachable ones must do: it tells something every
-/// [`STANDING_TOLD_EVERY`].
+/// A datacenter that has not reported for this long counts as unreachable, and is skipped in steps that wait only for
+/// reachable datacenters. A reachable datacenter reports every [`STANDING_TOLD_EVERY`].
 pub const UNHEARD_AFTER: Duration = Duration::from_secs(60);
-/// How often a datacenter tells how far it is although nothing has changed: it is how the primary knows that it can be reached.
+/// The interval at which a datacenter reports its progress even if nothing has changed. The primary uses these reports
+/// as heartbeats.
 pub const STANDING_TOLD_EVERY: Duration = Duration::from_secs(20);
-/// How far the clocks of datacenters and verifiers may be apart: a root stays in the bundle for so long after the last leaf under it.
+/// The tolerated clock skew between datacenters and verifiers. A root stays in the trust bundle for this long after its
+/// last leaf expires.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(300);
-/// How many activations a primary may have forgotten when it goes on from copies. No datacenter uses up the numbers by saying that it
-/// follows a later one.
+/// Maximum number of activations that a primary may have lost by being restored from a backup. The limit keeps a
+/// datacenter from exhausting the activation numbers by reporting a very high one.
 pub const FORGOTTEN_MAX: u64 = 1000;
 
-/// A schedule leaves each rotation the time to drain before the next one: this many lives of a leaf.
+/// The minimum rotation period as a multiple of `LeafCertTTL`, so that each rotation can drain before the next one
+/// starts.
 pub const ROTATION_PERIOD_LEAVES_MIN: u32 = 3;
-/// The longest schedule: longer than any root lives it would never be.
+/// The maximum rotation period. A period longer than any root's lifetime would never elapse.
 pub const ROTATION_PERIOD_MAX: Duration = crate::ca_config::ROOT_TTL_MAX;
-/// A root that has lived through so many percent of its life is rotated away from, where rotations are scheduled.
+/// The percentage of a root's lifetime after which it is rotated, if rotations are scheduled.
 pub const EXPIRY_PERCENT: u32 = 80;
 
-/// Why a rotation began.
+/// The reason why a rotation started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RotationCause {
-    /// An operator asked for it.
+    /// An operator requested the rotation.
     Operator,
-    /// The CA configuration was changed in a way that needs another root.
+    /// A change to the CA configuration requires a new root.
     Configuration,
     /// `RotationPeriod` has passed.
     Schedule,
-    /// The active root is near its end.
+    /// The active root is close to expiry.
     Expiry,
-    /// The latest activation is taken back.
+    /// The latest activation is being rolled back.
     RollBack,
-    /// A server is in other hands: the former root leaves the bundle as soon as no leaf in use is under it.
+    /// A server is compromised. The old root leaves the trust bundle as soon as none of its leaves are in use.
     Compromise,
-    /// The active root was made while the clocks were ahead: nothing under it is valid yet.
+    /// The active root was generated while the clocks were ahead, so no certificate under it is valid yet.
     NotYetValid,
-    /// The CA provider outside of the servers has a new root.
+    /// The external CA provider has a new root.
     FollowsProvider,
 }
 
 impl RotationCause {
-    /// In words.
+    /// Returns a human-readable description. The API reports it as the rotation's cause, and the state machine stores
+    /// the one for `Compromise` as a taint reason, so these strings must not change.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Operator => "an operator asked for it",
@@ -73,22 +79,20 @@ impl RotationCause {
     }
 }
 
-/// The root that a rotation leads to.
+/// The source of a rotation's new root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WantedRoot {
-    /// The CA provider makes one.
+    /// The CA provider generates the root.
     Made {
-        /// The provider.
         provider: String,
-        /// The kind of its key.
         key_kind: KeyKind,
     },
-    /// The operator's own: its key is sealed.
+    /// The operator supplied the root. Its key is already sealed.
     Supplied(Box<NewRoot>),
 }
 
 impl WantedRoot {
-    /// The kind of its key.
+    /// Returns the new root's key type.
     pub fn key_kind(&self) -> KeyKind {
         match self {
             Self::Made { key_kind, .. } => *key_kind,
@@ -97,60 +101,56 @@ impl WantedRoot {
     }
 }
 
-/// What is asked for when a rotation begins.
+/// The parameters for starting a rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotationRequest {
-    /// Why.
     pub cause: RotationCause,
-    /// The root that is active, as it was seen: another one since is another decision.
+    /// The root that the proposer saw as active. The request is rejected if the active root has changed since.
     pub expected_active: KeyId,
-    /// The new one.
+    /// The new root.
     pub wanted: WantedRoot,
-    /// Whether the former root signs a bridge to the new one.
+    /// Whether the old root cross-signs the new root.
     pub is_bridged: bool,
-    /// Whether it stops before it activates, until it is resumed.
+    /// Whether the rotation pauses before activation until an operator resumes it.
     pub pauses_before_activation: bool,
-    /// How long it waits for those that do not answer before it says that an operator has to decide.
+    /// How long the rotation waits for acknowledgements before it reports that an operator must decide.
     pub ack_timeout: Duration,
 }
 
-/// A rotation under way.
+/// A running root rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
-    /// The entry that began it: its number for operators.
+    /// The index of the log entry that started the rotation. Operators see it as the rotation's number.
     pub id: Revision,
-    /// Why it began.
     pub cause: RotationCause,
-    /// The root that was active then.
+    /// The root that was active when the rotation started.
     pub former: KeyId,
-    /// The root to make; `None`: it is there.
+    /// The provider and key type of the root to generate, or `None` once the root exists.
     pub to_make: Option<(String, KeyKind)>,
-    /// The root that becomes active, once it is in the bundle.
+    /// The new root, once it is in the trust bundle.
     pub root: Option<KeyId>,
-    /// Whether the new root must have a bridge.
+    /// Whether the new root must be cross-signed.
     pub is_bridged: bool,
-    /// Whether it stands still before it activates.
+    /// Whether the rotation is paused before activation.
     pub is_paused: bool,
-    /// Whether an operator has said not to wait for those that do not answer.
+    /// Whether an operator has chosen not to wait for missing acknowledgements.
     pub is_forced: bool,
-    /// How long it waits for those before it says that an operator has to decide.
+    /// How long the rotation waits for acknowledgements before it reports that an operator must decide.
     pub ack_timeout: Duration,
-    /// When it began.
     pub began_at: Timestamp,
-    /// When the new root became active in the primary.
+    /// The time at which the new root became active in the primary.
     pub activated_at: Option<Timestamp>,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
 /// How a rotation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RotationEnd {
-    /// Every datacenter that could be reached issues under the new root.
+    /// Every reachable datacenter issues under the new root.
     Finished,
-    /// It was rolled back before it had activated anything.
+    /// The rotation was rolled back before it activated its root.
     Abandoned,
-    /// It was rolled back after it had.
+    /// The rotation was rolled back after it activated its root.
     RolledBack,
 }
 
@@ -164,94 +164,88 @@ impl fmt::Display for RotationEnd {
     }
 }
 
-/// The rotation before: what can be rolled back, and what `ca status` shows of it.
+/// A rotation that has ended. It is kept so that it can be rolled back and shown by `ca status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRotation {
-    /// As it was when it ended.
+    /// The rotation's final state.
     pub rotation: Rotation,
-    /// How it ended.
     pub end: RotationEnd,
-    /// When.
     pub ended_at: Timestamp,
 }
 
-/// What an operator does to a rotation under way.
+/// An operator's action on a running rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RotationControl {
-    /// It stands still before it activates.
+    /// Pause the rotation before activation.
     Pause,
-    /// It goes on.
     Resume,
-    /// It goes on without those that do not answer.
+    /// Continue without waiting for missing acknowledgements.
     Force,
-    /// It activates its root without waiting for partners to fetch it.
+    /// Activate the new root without waiting for partners to fetch it.
     SkipPartnerWait,
 }
 
-/// What a retired root leaves in a datacenter: set when issuing flips away from it.
+/// Marks the point at which a datacenter stopped issuing under a root that is now retired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
-    /// The root.
     pub root: KeyId,
-    /// The activation after which nothing is issued under it.
+    /// The activation after which no leaves are issued under the root.
     pub activation: u64,
-    /// The end of the last leaf under it; zero: there was none.
+    /// The expiry time of the root's last leaf, or zero if it had no leaves.
     pub last_not_after: Timestamp,
 }
 
-/// A mark on a retired root: it is not to be relied on. Agents leave a retired root in any case, and a tainted one at once.
+/// Marks a retired root as untrustworthy. Agents renew the leaves under every retired root, but do so immediately for a
+/// tainted one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaintedRoot {
-    /// The root.
     pub root: KeyId,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// When it was tainted: set by apply.
+    /// Set by the state machine.
     pub tainted_at: Timestamp,
-    /// Whether its key is in other hands: it leaves the bundle as soon as no leaf in use is under it, although leaves that were left have
-    /// not ended.
+    /// Whether the root's key is compromised. Such a root leaves the trust bundle as soon as none of its leaves are in
+    /// use, even if superseded leaves have not expired.
     pub is_compromised: bool,
 }
 
-/// Where a datacenter is with one root.
+/// A datacenter's progress with one root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootStanding {
-    /// The root.
     pub root: KeyId,
-    /// Whether it is in the bundle of every agent there that answers.
+    /// Whether every reachable agent in the datacenter has the root in its trust bundle.
     pub is_acknowledged: bool,
-    /// Whether every server there that answers has an issuer under it.
+    /// Whether every reachable server in the datacenter has an issuer under the root.
     pub has_issuers: bool,
-    /// How many leaves under it have no newer one.
+    /// The number of leaves under the root that have not been superseded.
     pub current: u64,
-    /// How many leaves under it have not ended.
+    /// The number of unexpired leaves under the root.
     pub unexpired: u64,
-    /// The end of the last leaf under it; zero: there is none.
+    /// The expiry time of the root's last leaf, or zero if it has no leaves.
     pub last_not_after: Timestamp,
 }
 
-/// Where a datacenter is: its own word, from its committed state.
+/// A datacenter's report of its rotation progress, derived from its committed state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// The last activation that it has followed: it issues under the root of that one.
+    /// The latest activation that the datacenter has applied. The datacenter issues under that activation's root.
     pub activation: u64,
-    /// Whether it records nothing.
+    /// Whether issuance is halted in the datacenter.
     pub is_halted: bool,
-    /// Its roots.
     pub roots: Vec<RootStanding>,
-    /// Its servers that have not answered their leader for a while, and are not waited for.
+    /// The number of servers that have not responded to their leader for a while. A rotation does not wait for them.
     pub absent: u64,
-    /// The agents there that lag, by their servers' words.
+    /// The number of lagging agents, as reported by their servers.
     pub lagging: u64,
 }
 
 impl Standing {
-    /// Where it is with a root; `None`: it does not have it.
+    /// Returns the datacenter's progress with `root`, or `None` if it does not have that root.
     pub fn of_root(&self, root: &KeyId) -> Option<&RootStanding> {
         self.roots.iter().find(|standing| standing.root == *root)
     }
 
-    /// Whether it differs in what others wait for, and not only in how many leaves are left.
+    /// Returns whether two reports differ in a condition that others wait for, and not merely in their leaf counts.
     pub fn differs_in_kind(&self, other: &Self) -> bool {
         let kind = |standing: &Self| {
             let roots = standing.roots.iter();
@@ -263,20 +257,18 @@ impl Standing {
     }
 }
 
-/// What another datacenter has said last.
+/// The latest progress report from another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeardStanding {
-    /// Its word.
     pub standing: Standing,
-    /// When it came.
+    /// The time at which the report was received.
     pub heard_at: Timestamp,
 }
 
-/// In a secondary: what the primary has activated, and this datacenter does not issue under yet.
+/// A root that the primary has activated, but that this secondary does not issue under yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeardActivation {
-    /// Its number.
+    /// The activation number.
     pub activation: u64,
-    /// The root.
     pub root: KeyId,
 }

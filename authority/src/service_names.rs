@@ -1,5 +1,5 @@
-//! The DNS names of services: what a leaf may have beside its SPIFFE id, for clients that check host names. Each name is one service's, in
-//! every datacenter, and no wildcard.
+//! The DNS names of services, which a leaf may contain in addition to its SPIFFE ID for clients that verify host names.
+//! Each name belongs to exactly one service across all datacenters. Wildcards are not allowed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,20 +19,21 @@ use crate::{
     x509::dns_name::DnsName,
 };
 
-/// The most names of one service, and of one leaf.
+/// Maximum number of DNS names of one service, and in one leaf.
 pub const NAMES_MAX: usize = 32;
-/// The most names that a service had and that are remembered: a record is one change in a follower's log. Beyond it those go first that its
-/// leaves lose first.
+/// Maximum number of released names that are retained per service, so that the record fits in one replication update.
+/// Above the limit, the names that expire first are dropped.
 pub const RELEASED_MAX: usize = 4 * NAMES_MAX;
-/// The most services that have names, or had them while leaves with them may live.
+/// Maximum number of services that have DNS names, or whose released names may still be in unexpired leaves.
 pub const NAMED_SERVICES_MAX: usize = 10_000;
 
-/// What a service's names are called where only a key of fixed size fits: in histories, and in cursors of those who follow the table.
+/// A fixed-size key for a service's DNS names, used in change histories and replication cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NamedKey(pub Uuid);
 
 impl NamedKey {
-    /// The key of this service's: the first half of SHA-256 over a domain tag and the service.
+    /// Computes the key for a service: the first 128 bits of the SHA-256 of a domain separation tag and the service
+    /// name.
     pub fn of(service: &Name) -> Self {
         let digest: [u8; 32] =
             Sha256::new().chain_update(b"carrack names v1\0").chain_update(service.as_str()).finalize().into();
@@ -42,35 +43,32 @@ impl NamedKey {
     }
 }
 
-/// The names of one service.
+/// The DNS names of one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceNames {
-    /// The service, with its namespace.
+    /// The service name, including its namespace.
     #[serde(deserialize_with = "service_name")]
     pub service: Name,
-    /// Its names.
     pub names: BTreeSet<DnsName>,
-    /// The names that it had, and until when its leaves may still have them.
+    /// The names that the service has released, each with the time until which its leaves may still contain the name.
     pub released: BTreeMap<DnsName, Timestamp>,
-    /// The entry that made the record.
     pub created: Revision,
-    /// The entry that changed it last: older leaves may have other names.
+    /// The revision of the last change. Leaves issued before it may contain different names.
     pub modified: Revision,
 }
 
 impl ServiceNames {
-    /// Its key.
     pub fn key(&self) -> NamedKey {
         NamedKey::of(&self.service)
     }
 
-    /// Whether there is nothing left to know.
+    /// Returns whether the record can be deleted, because it has no names and all its released names have expired.
     pub(crate) fn is_over(&self, now: Timestamp) -> bool {
         self.names.is_empty() && self.released.values().all(|until| *until <= now)
     }
 }
 
-/// The names of all services. Cloning is cheap: the maps are persistent.
+/// The DNS names of all services. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct NamedServices {
     by_key: OrdMap<NamedKey, Arc<ServiceNames>>,
@@ -92,7 +90,7 @@ impl NamedServices {
     pub(crate) fn delete(&mut self, key: NamedKey) -> Option<Arc<ServiceNames>> {
         let gone = self.by_key.remove(&key)?;
         for name in &gone.names {
-            // While a table is read anew, another service may have it already.
+            // During a full sync, another service may already own the name.
             if self.owners.get(name) == Some(&key) {
                 self.owners.remove(name);
             }
@@ -101,22 +99,21 @@ impl NamedServices {
         Some(gone)
     }
 
-    /// The record of a service.
     pub fn of(&self, service: &Name) -> Option<&Arc<ServiceNames>> {
         self.of_key(NamedKey::of(service))
     }
 
-    /// The record with this key.
     pub fn of_key(&self, key: NamedKey) -> Option<&Arc<ServiceNames>> {
         self.by_key.get(&key)
     }
 
-    /// The service that has a name.
+    /// Returns the record of the service that owns `name`.
     pub fn owner(&self, name: &DnsName) -> Option<&Arc<ServiceNames>> {
         self.by_key.get(self.owners.get(name)?)
     }
 
-    /// Another service that gave up a name, while its leaves may have it, and until when.
+    /// Finds a service other than `service` that has released `name` but may still have unexpired leaves with it.
+    /// Returns its record and the time until which that is possible.
     pub fn former_owner(
         &self,
         name: &DnsName,
@@ -128,23 +125,22 @@ impl NamedServices {
         released.filter(|(_, until)| *until > now).max_by_key(|(_, until)| *until)
     }
 
-    /// Every record, by key.
+    /// Returns all records, ordered by key.
     pub fn all(&self) -> impl Iterator<Item = &Arc<ServiceNames>> {
         self.by_key.values()
     }
 
-    /// The records after a key, in their order.
+    /// Returns the records whose keys sort after `key`, in order.
     pub fn after(&self, key: Option<NamedKey>) -> impl Iterator<Item = &Arc<ServiceNames>> {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_key.range((start, Bound::Unbounded)).map(|(_, record)| record)
     }
 
-    /// The records that were changed last, the latest first.
+    /// Returns all records, most recently changed first.
     pub fn latest(&self) -> impl Iterator<Item = &Arc<ServiceNames>> {
         self.by_change.iter().rev().filter_map(|(_, key)| self.by_key.get(key))
     }
 
-    /// How many records there are.
     pub fn count(&self) -> usize {
         self.by_key.len()
     }

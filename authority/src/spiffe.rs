@@ -1,4 +1,5 @@
-//! SPIFFE ids (SPIFFE-ID sections 2 and 3) in the forms that this CA issues. A name that would need escaping is refused, never escaped.
+//! SPIFFE IDs (SPIFFE-ID sections 2 and 3) in the formats that this CA issues. A name that would need escaping is
+//! rejected, never escaped.
 
 mod uri;
 
@@ -13,68 +14,63 @@ pub use uri::SpiffeUri;
 
 use crate::redacted::Given;
 
-/// The longest trust domain (SPIFFE-ID section 2.1).
+/// Maximum length of a trust domain (SPIFFE-ID section 2.1).
 pub const TRUST_DOMAIN_BYTES_MAX: usize = 255;
-/// The longest SPIFFE id (SPIFFE-ID section 2.3).
+/// Maximum length of a SPIFFE ID (SPIFFE-ID section 2.3).
 pub const SPIFFE_ID_BYTES_MAX: usize = 2048;
-/// The longest single name: a path segment that also fits a DNS label's habits and file names.
+/// Maximum length of a name. A name is one path segment, and must also be usable in DNS-style names and file names.
 pub const NAME_BYTES_MAX: usize = 128;
-/// The namespace of everything that names no other: Consul's clients expect it.
+/// The namespace of everything that does not specify one. Consul clients expect this name.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// The longest name of a namespace: a DNS label (RFC 1035 section 2.3.4), as with Consul and Kubernetes.
+/// Maximum length of a namespace name: one DNS label (RFC 1035 section 2.3.4), as in Consul and Kubernetes.
 pub const NAMESPACE_BYTES_MAX: usize = 63;
 
-/// Why text is no name, trust domain or SPIFFE id.
+/// An error from parsing a name, trust domain or SPIFFE ID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum SpiffeError {
-    /// The text is empty.
     #[error("{what} is empty")]
     Empty {
-        /// What was read.
+        /// A description of the value being parsed.
         what: String,
     },
-    /// The text is too long.
-    #[error("{what} has {bytes} bytes, at most {bytes_max} are allowed")]
+    #[error("{what} is too long: {bytes} bytes, at most {bytes_max} are allowed")]
     TooLong {
-        /// What was read.
+        /// A description of the value being parsed.
         what: String,
-        /// Its length.
         bytes: usize,
-        /// The limit.
         bytes_max: usize,
     },
-    /// A character that SPIFFE does not allow there.
-    #[error("{what} `{text}` has the character {character:?}; allowed are {allowed}")]
+    /// The value contains a character that SPIFFE does not allow in it.
+    #[error("{what} `{text}` has the character {character:?}, which is not allowed; use only {allowed}")]
     BadCharacter {
-        /// What was read.
+        /// A description of the value being parsed.
         what: String,
-        /// The text, as messages show it.
+        /// The value, redacted for display.
         text: String,
-        /// The first bad character.
+        /// The first invalid character.
         character: char,
-        /// What is allowed.
+        /// A description of the allowed characters.
         allowed: String,
     },
-    /// `.` or `..` as a path segment.
+    /// A path segment is `.` or `..`.
     #[error("{what} must not be `.` or `..`")]
     DotSegment {
-        /// What was read.
+        /// A description of the value being parsed.
         what: String,
     },
-    /// Not `spiffe://`.
+    /// The ID does not start with `spiffe://`.
     #[error("SPIFFE ID must have 'spiffe' scheme: `{0}`")]
     BadScheme(String),
-    /// A path that this CA does not issue.
+    /// The path is not in a format that this CA issues.
     #[error("SPIFFE ID is not in the expected format: `{0}`")]
     UnknownPath(String),
 }
 
-/// The name space that all identities share, in every datacenter; it never changes.
+/// A SPIFFE trust domain. All identities in all datacenters share one trust domain, which never changes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct TrustDomain(Arc<str>);
 
 impl TrustDomain {
-    /// The trust domain as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -97,13 +93,15 @@ impl FromStr for TrustDomain {
     }
 }
 
-/// One path segment: the name of a service, node, datacenter or namespace. A service outside of the namespace `default` has its namespace in
-/// front, `team-a/web`: releases that know no namespaces refuse that, where a field of its own would be skipped and leave `web`.
+/// The name of a service, node, datacenter or namespace, which is one segment of a SPIFFE path.
+///
+/// A service outside the `default` namespace is prefixed with its namespace, as in `team-a/web`. Releases without
+/// namespaces reject such a name, whereas they would ignore a separate field and read the name as `web`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Name(Arc<str>);
 
 impl Name {
-    /// Reads a name; `what` says in errors what was named.
+    /// Parses a name. `what` describes the value in error messages.
     pub fn parse(what: &str, text: &str) -> Result<Self, SpiffeError> {
         let allowed = |character: char| matches!(character, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '-' | '_');
         check(what, text, NAME_BYTES_MAX, allowed, "a-z A-Z 0-9 . - _")?;
@@ -113,7 +111,7 @@ impl Name {
         Ok(Self(text.into()))
     }
 
-    /// Reads the name of a service with or without its namespace: `web`, `team-a/web`.
+    /// Parses a service name with an optional namespace: `web` or `team-a/web`.
     pub fn parse_service(what: &str, text: &str) -> Result<Self, SpiffeError> {
         match text.split_once('/') {
             None => Self::parse(what, text),
@@ -121,10 +119,10 @@ impl Name {
         }
     }
 
-    /// Reads the name of a namespace.
+    /// Parses a namespace name.
     pub fn parse_namespace(text: &str) -> Result<Self, SpiffeError> {
         const WHAT: &str = "namespace";
-        const ALLOWED: &str = "a-z 0-9, and - between them";
+        const ALLOWED: &str = "a-z 0-9, and - except at the start or end";
         let allowed = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '-');
         check(WHAT, text, NAMESPACE_BYTES_MAX, allowed, ALLOWED)?;
         if text.starts_with('-') || text.ends_with('-') {
@@ -134,38 +132,36 @@ impl Name {
         Ok(Self(text.into()))
     }
 
-    /// The namespace of everything that names no other.
+    /// Returns the name of the `default` namespace.
     pub fn default_namespace() -> Self {
         static DEFAULT: LazyLock<Name> = LazyLock::new(|| Name(DEFAULT_NAMESPACE.into()));
         DEFAULT.clone()
     }
 
-    /// The service of this name in a namespace.
+    /// Returns this service name qualified with `namespace`.
     pub fn within(&self, namespace: &Self) -> Self {
         if namespace.is_default() { self.clone() } else { Self(format!("{namespace}/{}", self.local()).into()) }
     }
 
-    /// As the name of a namespace: whether it is the one of everything that names no other.
+    /// Returns whether this is the name of the `default` namespace.
     pub fn is_default(&self) -> bool {
         self.as_str() == DEFAULT_NAMESPACE
     }
 
-    /// The namespace of a service.
+    /// Returns the namespace of a service name.
     pub fn namespace(&self) -> &str {
         self.0.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace)
     }
 
-    /// The name of a service within its namespace.
+    /// Returns a service name without its namespace.
     pub fn local(&self) -> &str {
         self.0.split_once('/').map_or(&self.0, |(_, name)| name)
     }
 
-    /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The name without capital letters.
     pub(crate) fn in_small_letters(&self) -> Self {
         let has_capitals = self.0.bytes().any(|byte| byte.is_ascii_uppercase());
         if has_capitals { Self(self.0.to_ascii_lowercase().into()) } else { self.clone() }
@@ -178,7 +174,8 @@ impl fmt::Display for Name {
     }
 }
 
-/// Bytes become a name only through its grammar, so that no stored or forwarded value escapes it.
+/// A serde visitor that validates a name while deserializing it, so that stored or forwarded values cannot bypass
+/// validation.
 struct Checked<T>(fn(&str) -> Result<T, SpiffeError>);
 
 impl<T> de::Visitor<'_> for Checked<T> {
@@ -205,59 +202,56 @@ impl<'de> Deserialize<'de> for Name {
     }
 }
 
-/// Reads a stored or forwarded name where a service is meant, and nowhere else: with or without its namespace.
+/// Deserializes a service name with an optional namespace. Use it only for fields that hold a service name.
 pub(crate) fn service_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
     deserializer.deserialize_str(Checked(|text| Name::parse_service("name", text)))
 }
 
-/// The path of an identity, in Consul's forms.
+/// The path of a SPIFFE ID, in Consul's formats.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SpiffePath {
     /// `/ns/<namespace>/dc/<datacenter>/svc/<service>`
     Service {
-        /// The datacenter that issues it.
+        /// The issuing datacenter.
         datacenter: Name,
-        /// The service.
         #[serde(deserialize_with = "service_name")]
         service: Name,
     },
     /// `/agent/client/dc/<datacenter>/id/<node>`
     Agent {
-        /// The datacenter that issues it.
+        /// The issuing datacenter.
         datacenter: Name,
         /// The agent's node name.
         node: Name,
     },
-    /// `/agent/server/dc/<datacenter>`: the mesh side of a datacenter's servers.
+    /// `/agent/server/dc/<datacenter>`: the identity of a datacenter's servers in the mesh.
     Server {
-        /// The servers' datacenter.
         datacenter: Name,
     },
-    /// `/ns/<namespace>/sa/<account>`: a service account in Kubernetes, as Istio's proxies name themselves. It is of no datacenter.
+    /// `/ns/<namespace>/sa/<account>`: a Kubernetes service account, as used by Istio proxies. It does not belong to a
+    /// datacenter.
     Account {
-        /// Its namespace in Kubernetes.
+        /// The Kubernetes namespace.
         namespace: Name,
-        /// Its name there.
+        /// The service account's name.
         account: Name,
     },
 }
 
-/// The identity of a leaf: a trust domain and a path that is never the root.
+/// The SPIFFE ID of a leaf: a trust domain and a non-empty path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SpiffeId {
-    /// The trust domain.
     pub trust_domain: TrustDomain,
-    /// The path.
     pub path: SpiffePath,
 }
 
 impl SpiffeId {
-    /// The identity of a service.
+    /// Creates the SPIFFE ID of a service.
     pub fn service(trust_domain: TrustDomain, datacenter: Name, service: Name) -> Self {
         Self { trust_domain, path: SpiffePath::Service { datacenter, service } }
     }
 
-    /// Takes the trust domain and the datacenter from another id where they are equal, so that both share their memory.
+    /// Shares the allocations of the trust domain and the datacenter with `other`, if they are equal.
     pub(crate) fn share_names(&mut self, other: &Self) {
         if self.trust_domain == other.trust_domain {
             self.trust_domain = other.trust_domain.clone();
@@ -274,7 +268,7 @@ impl SpiffeId {
         }
     }
 
-    /// The datacenter that the identity belongs to; `None`: to none.
+    /// Returns the identity's datacenter, or `None` for a Kubernetes service account.
     pub fn datacenter(&self) -> Option<&Name> {
         match &self.path {
             SpiffePath::Service { datacenter, .. }
@@ -307,7 +301,7 @@ impl FromStr for SpiffeId {
 
     fn from_str(text: &str) -> Result<Self, SpiffeError> {
         if text.len() > SPIFFE_ID_BYTES_MAX {
-            let what = "SPIFFE id".into();
+            let what = "SPIFFE ID".into();
             return Err(SpiffeError::TooLong { what, bytes: text.len(), bytes_max: SPIFFE_ID_BYTES_MAX });
         }
         let shown = || Given::new(text).to_string();
@@ -337,7 +331,7 @@ impl FromStr for SpiffeId {
     }
 }
 
-/// What a leaf says who its holder is: exactly one name, of one kind.
+/// The identity in a leaf, which is exactly one name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Identity {
     /// One URI SAN.
@@ -402,7 +396,7 @@ mod tests {
         assert_eq!((id.to_string().as_str(), id.datacenter()), (of_istio, None));
     }
 
-    /// SPIFFE-ID section 2, and CVE-2021-41803 (Consul): names that were put into an id unchecked.
+    /// Covers SPIFFE-ID section 2, and Consul's CVE-2021-41803, in which unvalidated names were inserted into an ID.
     #[test]
     fn everything_else_is_refused() {
         let service = |name: &str| format!("spiffe://example.org/ns/default/dc/dc1/svc/{name}");

@@ -1,51 +1,54 @@
-//! Phrases of error messages that other programs match, so they must not be reworded. Current code branches on types and codes instead.
+//! Phrases in error messages that other programs match, and that must therefore not be reworded. Current code branches
+//! on error types and codes instead.
 //!
-//! "Released" means a carrack binary from before the header `X-Carrack-Error-Reason`.
+//! Below, "older" means a carrack release that predates the `X-Carrack-Error-Reason` header.
 
-/// Starts a 403 response. Consul clients match it, and released agents strip it from a server's gRPC status.
+/// The prefix of a 403 response. Consul clients match it, and older agents strip it from a server's gRPC status.
 pub const PERMISSION_DENIED: &str = "Permission denied: ";
-/// Consul clients search for it. The released CLI compares the whole response with it, with or without [`PERMISSION_DENIED`].
+/// Consul clients search for this phrase. The older CLI compares the whole response with it, with or without
+/// [`PERMISSION_DENIED`].
 pub const ACL_NOT_FOUND: &str = "ACL not found";
-/// The released CLI matches it at the start of a response.
+/// The older CLI matches this phrase at the start of a response.
 pub const AUTH_METHOD_NOT_FOUND: &str = "ACL not found: auth method";
-/// Consul clients and the released CLI search for it.
+/// Consul clients and the older CLI search for this phrase.
 pub const BOOTSTRAP_NOT_ALLOWED: &str = "ACL bootstrap no longer allowed";
-/// Consul clients search for it.
+/// Consul clients search for this phrase.
 pub const NO_LEADER: &str = "No cluster leader";
-/// Consul clients search for it.
+/// Consul clients search for this phrase.
 pub const NO_PATH_TO_DATACENTER: &str = "No path to datacenter";
-/// Consul clients search for it.
+/// Consul clients search for this phrase.
 pub const RATE_LIMITED: &str = "Rate limit reached, try again later";
-/// Consul's text. The released CLI matches it at the start of a response.
+/// Consul's wording. The older CLI matches it at the start of a response.
 pub const INTENTION_NOT_FOUND: &str = "Intention not found";
-/// Consul's text. The released CLI searches for it.
+/// Consul's wording. The older CLI searches for it.
 pub const UNKNOWN_ROUTE: &str = "not a recognized HTTP API endpoint";
 
-/// The released CLI searches for it.
+/// The older CLI searches for this phrase.
 pub const NO_SERVER_REACHABLE: &str = "has to answer this, and this agent reaches none";
-/// The released CLI searches for it.
+/// The older CLI searches for this phrase.
 pub const BOOTSTRAP_NOT_LOCAL: &str = "made on the machine of a server";
-/// The released CLI searches for it, after a backtick, in a refused login.
+/// The older CLI searches for this phrase, preceded by a backtick, in the response to a rejected login.
 pub const BINDING_RULE_TEST: &str = "carrack acl binding-rule test";
-/// The released CLI matches it at the start of a response.
+/// The older CLI matches this phrase at the start of a response.
 pub const HALTED: &str = "issuing is halted";
-/// The released CLI treats a 503 response that starts with it as a failure of the identity provider.
+/// The older CLI treats a 503 response that starts with this phrase as a failure of the identity provider.
 pub const PLATFORM_KEYS: &str = "the keys at ";
-/// The released CLI treats a 503 response that starts with it as a failure of the identity provider.
+/// The older CLI treats a 503 response that starts with this phrase as a failure of the identity provider.
 pub const PLATFORM_AUTH_METHOD: &str = "the auth method `";
-/// The released CLI retries `carrack ca config` after a 409 response that contains this and [`REVISION_EXPECTED`].
+/// The older CLI retries `carrack ca config` after a 409 response that contains this phrase and [`REVISION_EXPECTED`].
 pub const REVISION_CHANGED: &str = "has changed: revision ";
 /// See [`REVISION_CHANGED`].
 pub const REVISION_EXPECTED: &str = " was expected";
-/// Every CLI omits the entry of a rotation's `Waits` that names this flag from the output of `carrack ca rotate --force-activate`.
+/// Every CLI version hides the entry in a rotation's `Waits` field that mentions this flag when it prints the output of
+/// `carrack ca rotate --force-activate`.
 pub const FORCE_ACTIVATE: &str = "--force-activate";
 
-/// Released servers and agents recognize a missing namespace by a refusal of the form "namespace `NAME` not found".
+/// Older servers and agents recognize a missing namespace by an error of the form "namespace `NAME` not found".
 pub const NAMESPACE_PREFIX: &str = "namespace `";
 /// See [`NAMESPACE_PREFIX`].
 pub const NOT_FOUND_SUFFIX: &str = " not found";
 
-/// `text` without a leading [`PERMISSION_DENIED`], for callers that add the prefix themselves.
+/// Returns `text` without a leading [`PERMISSION_DENIED`], for callers that add the prefix themselves.
 pub fn without_denied_prefix(text: &str) -> &str {
     text.strip_prefix(PERMISSION_DENIED).unwrap_or(text)
 }

@@ -1,4 +1,5 @@
-//! The state of a datacenter, and the one function that changes it. Every replica applies the same entries and holds the same state.
+//! The replicated state of a datacenter, and [`State::apply`], the only function that changes it. Every replica applies
+//! the same log entries and reaches the same state.
 
 mod acknowledgements;
 mod acl;
@@ -79,31 +80,30 @@ use crate::{
     x509::dns_name::DnsName,
 };
 
-/// A leader commits a stamp at least every 10 s: when time moves on by more than this at once, the cluster was asleep, and whoever
-/// waits for a renewal is woken.
+/// The threshold for a jump in cluster time. A leader commits a timestamp at least every 10 s, so a larger gap means
+/// that the cluster was down. A jump wakes the tasks that are waiting for a renewal.
 const CLOCK_JUMP: Duration = Duration::from_secs(60);
 
-/// Those of a leaf that has its SPIFFE id alone.
+/// The DNS names of a leaf that has only a SPIFFE ID.
 const NO_NAMES: BTreeSet<DnsName> = BTreeSet::new();
 
-/// What never changes of a datacenter, and its switches.
+/// The fixed identity of a datacenter, and its cluster-wide flags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// The id of this replicated cluster.
+    /// The ID of this Raft cluster.
     pub id: Uuid,
-    /// The datacenter's name.
     pub datacenter: Name,
-    /// The name space of every identity.
+    /// The SPIFFE trust domain of all identities.
     pub trust_domain: TrustDomain,
-    /// The operator's recovery recipient.
+    /// The operator's age recipient for recovery.
     pub recovery: Option<String>,
-    /// What the state and the stored bytes may contain.
+    /// The feature level, which limits what the state and the stored data may contain.
     pub feature_level: FeatureLevel,
-    /// Whether nothing is recorded.
+    /// Whether issuance is halted.
     pub is_halted: bool,
 }
 
-/// The last changes of the tables that other datacenters follow record by record.
+/// The change histories of the tables that other datacenters replicate incrementally.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Histories {
     pub(crate) policies: History,
@@ -133,7 +133,7 @@ impl Histories {
     }
 }
 
-/// The replicated state. Cloning is cheap: a clone is a consistent view that no later entry changes.
+/// The replicated state. Cloning is cheap, and a clone is a consistent view that later entries do not change.
 #[derive(Clone, Debug, Default)]
 pub struct State {
     index: u64,
@@ -143,12 +143,12 @@ pub struct State {
     next_node: u64,
     members: OrdMap<NodeId, Arc<Member>>,
     removed: OrdMap<NodeId, RemovedMember>,
-    /// The entries that removed them, where that was recorded.
+    /// The revision at which each server was removed, if it was recorded.
     removed_by: OrdMap<NodeId, Revision>,
     join_tokens: OrdMap<Digest, JoinToken>,
-    /// Who made them, where that was recorded.
+    /// The ACL token that created each join token, if it was recorded.
     join_token_makers: OrdMap<Digest, AccessorId>,
-    /// Who made the tokens with which the servers have joined.
+    /// For each server, the ACL token that created its join token.
     admitted_by: OrdMap<NodeId, AccessorId>,
     mesh: RootSet,
     server: RootSet,
@@ -159,67 +159,69 @@ pub struct State {
     issuances: IssuanceLog,
     acl: Acl,
     logins: Logins,
-    /// In a secondary: the primary's tokens behind which a local one stands.
+    /// In a secondary, the tokens replicated from the primary that are shadowed by a conflicting local token.
     hidden_tokens: OrdMap<AccessorId, Arc<Token>>,
     intentions: Intentions,
-    /// The sources of destinations in the order in which they were written, where that is not the order of their names.
+    /// The order in which each destination's sources were written, if it differs from their order by name.
     source_orders: OrdMap<Party, Arc<[Party]>>,
     named_services: NamedServices,
-    /// The published keys of JWT-SVIDs, and the bundles of other trust domains, by the keys of their records.
+    /// The published JWT-SVID keys, by record key. `federated_bundles` is keyed the same way.
     pub(crate) jwt_keys: OrdMap<Uuid, Arc<JwtKey>>,
     pub(crate) federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
     bundle_version: Option<BundleVersion>,
     flows: Flows,
     revocations: Revocations,
     revoked_issuers: RevokedIssuers,
-    /// In a secondary: the name of the primary.
+    /// The name of the primary datacenter. Set only in a secondary.
     primary: Option<Name>,
     datacenters: OrdMap<Name, Arc<Datacenter>>,
-    /// The servers of those of them that have told.
+    /// The servers of each other datacenter that has reported them.
     servers_of: OrdMap<Name, KnownServers>,
     federation_tokens: OrdMap<Digest, FederationToken>,
     remote_issuers: OrdMap<KeyId, Arc<RemoteIssuer>>,
     followed: OrdMap<Table, Progress>,
     agents: OrdMap<Name, Arc<Agent>>,
-    /// The names of the agents by their keys.
+    /// Agent names, indexed by public key digest.
     agent_keys: OrdMap<Digest, Name>,
     agent_tokens: OrdMap<Digest, AgentToken>,
-    /// Which feature level other datacenters and agents read, of those that have said so.
+    /// The feature level that each other datacenter or agent has reported.
     pub(crate) readers: OrdMap<Reader, FeatureLevel>,
     acknowledgements: OrdMap<NodeId, Acknowledgement>,
-    /// In the primary: where roots lie outside of the servers.
+    /// The external CA providers that hold root keys. Set only in the primary.
     outside_providers: Arc<BTreeMap<String, Arc<OutsideProvider>>>,
-    /// In the primary: the root that waits for a company's signature.
+    /// The root whose CSR is waiting to be signed by a company CA. Set only in the primary.
     requested_root: Option<Arc<RequestedRoot>>,
     rotation: Option<Arc<Rotation>>,
     last_rotation: Option<Arc<LastRotation>>,
-    /// The rotation that was taken back last.
+    /// The rotation that was most recently rolled back.
     taken_back: Option<Arc<LastRotation>>,
-    /// In the primary: servers in other hands, by their datacenters and ids.
+    /// Compromised servers, by datacenter and node ID. Set only in the primary.
     compromised: OrdMap<(Name, NodeId), Arc<CompromisedServer>>,
-    /// How often the root is rotated by itself.
+    /// The interval of scheduled root rotations.
     rotation_period: Option<Duration>,
     partner_polling: Arc<PartnerPolling>,
-    /// What this datacenter left under its retired roots.
+    /// For each retired root, the point at which this datacenter stopped issuing under it.
     fences: OrdMap<KeyId, Fence>,
     tainted: OrdMap<KeyId, TaintedRoot>,
     banned_root_keys: OrdSet<KeyId>,
-    /// In the primary: what the others have said of where they are.
+    /// The latest rotation progress report from each other datacenter. Set only in the primary.
     standings: OrdMap<Name, Arc<HeardStanding>>,
-    /// In a secondary: what it does not issue under yet.
+    /// In a secondary, the root that the primary has activated but that this datacenter does not issue under yet.
     heard_activation: Option<HeardActivation>,
-    /// In a secondary: whether the primary has halted every datacenter.
+    /// In a secondary, whether the primary has halted issuance in every datacenter.
     is_primary_halted: bool,
     pub(crate) histories: Histories,
     modified: OrdMap<WatchKey, Revision>,
-    /// When destinations with capital letters changed last, by what their readers wait for. Nothing is decided by it when an entry is
-    /// applied, and no snapshot has it.
+    /// The last revision of each destination whose name contains uppercase letters, indexed by its case-insensitive
+    /// watch key. It never affects how an entry is applied, and it is not included in snapshots.
     modified_in_capitals: OrdMap<WatchKey, Revision>,
 }
 
 impl State {
-    /// Applies one entry of the log: moves time on, drops what has ended, decides each proposal. Servers of different releases apply
-    /// the same entries: whatever decides or records otherwise than before does so from a new level on (see [`crate::levels`]).
+    /// Applies one log entry: advances cluster time, removes expired records, and applies each proposal.
+    ///
+    /// Servers on different releases apply the same entries, so any change in behavior must be gated on a new feature
+    /// level (see [`crate::levels`]).
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
         self.index = index;
         let now = self.clock.time_of(entry.stamp).max(self.now);
@@ -242,7 +244,7 @@ impl State {
         self.show_hidden_tokens(&mut change);
         self.count_bundle(&change);
         for key in &change.touched {
-            // Those of destinations were set as they changed: some have ended.
+            // The revision of a destination was already set or removed when its intentions changed.
             let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
             if !has_own && self.supports(key.level()) {
                 self.modified.insert(*key, Revision(index));
@@ -372,7 +374,7 @@ impl State {
             Command::DescribeCaConfig { expected, keys } => self.describe_ca_config(*expected, keys),
             Command::PublishJwtKey(key) => self.publish_jwt_key(change, proposer, key),
             Command::ConfirmJwtKey { key, datacenter } => {
-                self.only_in_primary("a key of JWT-SVIDs")?;
+                self.only_in_primary("a JWT-SVID signing key")?;
                 Ok(self.confirm_jwt_key(change, key, datacenter))
             }
             Command::DeleteJwtKey { key } => self.delete_jwt_key(change, key),
@@ -409,52 +411,50 @@ impl State {
         self.expire_flows(change);
     }
 
-    /// The index of the last applied entry.
+    /// Returns the index of the last applied entry.
     pub const fn index(&self) -> u64 {
         self.index
     }
 
-    /// The latest stamp: the time at which everything up to here was decided.
+    /// Returns the cluster time of the last applied entry.
     pub const fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// The datacenter, once it has begun.
+    /// Returns the datacenter's identity, or `None` before it is bootstrapped.
     pub const fn cluster(&self) -> Option<&Arc<Cluster>> {
         self.cluster.as_ref()
     }
 
-    /// The feature level in use; the lowest one before the datacenter has begun.
+    /// Returns the current feature level, or the lowest level before the datacenter is bootstrapped.
     pub fn feature_level(&self) -> FeatureLevel {
         self.cluster.as_ref().map_or(FeatureLevel(1), |cluster| cluster.feature_level)
     }
 
-    /// One server.
     pub fn member(&self, node: NodeId) -> Option<&Arc<Member>> {
         self.members.get(&node)
     }
 
-    /// Every server, by id.
+    /// Returns all servers, ordered by node ID.
     pub fn members(&self) -> impl Iterator<Item = &Arc<Member>> {
         self.members.values()
     }
 
-    /// What stays of a removed server.
+    /// Returns the tombstone of a removed server.
     pub fn removed_member(&self, node: NodeId) -> Option<&RemovedMember> {
         self.removed.get(&node)
     }
 
-    /// What stays of every removed server.
+    /// Returns the tombstones of all removed servers.
     pub fn removed_members(&self) -> impl Iterator<Item = &RemovedMember> {
         self.removed.values()
     }
 
-    /// The join token with this digest.
+    /// Returns the join token with this secret digest.
     pub fn join_token(&self, secret: &Digest) -> Option<&JoinToken> {
         self.join_tokens.get(secret)
     }
 
-    /// The roots of a CA.
     pub const fn roots(&self, ca: Ca) -> &RootSet {
         match ca {
             Ca::Mesh => &self.mesh,
@@ -469,39 +469,35 @@ impl State {
         }
     }
 
-    /// One issuer.
     pub fn issuer(&self, id: &KeyId) -> Option<&Arc<Issuer>> {
         self.issuers.get(id)
     }
 
-    /// Every issuer that has not expired, by id.
+    /// Returns all unexpired issuers, ordered by ID.
     pub fn issuers(&self) -> impl Iterator<Item = &Arc<Issuer>> {
         self.issuers.values()
     }
 
-    /// The requests for issuers that are not answered, by server.
+    /// Returns the pending requests for issuers, ordered by node ID.
     pub fn issuer_requests(&self) -> impl Iterator<Item = &Arc<IssuerRequest>> {
         self.issuer_requests.values()
     }
 
-    /// The CA configuration.
     pub const fn ca_config(&self) -> &StoredCaConfig {
         &self.config
     }
 
-    /// The issuance log.
     pub const fn issuances(&self) -> &IssuanceLog {
         &self.issuances
     }
 
-    /// Tokens and policies.
     pub const fn acl(&self) -> &Acl {
         &self.acl
     }
 
-    /// The entry that changed a table last. A token's and an agent's own revision is in its record; destinations without intentions
-    /// share one.
-    // Inlined into itself and into an unrolled loop, it became 155 KB of code.
+    /// Returns the revision of the last change to a watched table or record. Tokens and agents store their revision in
+    /// their own record. Destinations without intentions share one revision.
+    // Recursive inlining and loop unrolling grew this function to 155 KB of machine code.
     #[inline(never)]
     pub fn modified(&self, key: &WatchKey) -> Revision {
         match key {
@@ -522,27 +518,27 @@ impl State {
     }
 }
 
-/// What one entry changes, as its commands are decided.
+/// The context of the log entry being applied, which tracks what the entry has changed so far.
 struct Change {
     index: u64,
     now: Timestamp,
-    /// What has ended by this time is deleted.
+    /// The expiry cutoff. Records that have expired by this time are deleted.
     ended_by: Timestamp,
     touched: BTreeSet<WatchKey>,
-    /// The keys of records that this entry has written and deleted again.
+    /// The keys of records that this entry has both written and deleted.
     unmade: BTreeSet<Uuid>,
 }
 
 impl Change {
-    /// Notes that a record is deleted which was written last at this revision.
+    /// Tracks the deletion of a record that was last written at revision `modified`.
     fn unmake(&mut self, key: Uuid, modified: Revision) {
         if modified == self.revision() {
             self.unmade.insert(key);
         }
     }
 
-    /// Refuses to make a record anew in the entry that has written and deleted it: its revision would name two contents, and whoever
-    /// compares with it would change the one for the other.
+    /// Rejects recreating a record in the same entry that wrote and deleted it. Otherwise, one revision would identify
+    /// two different contents, and a compare-and-set could overwrite the wrong one.
     fn check_made_once(&self, what: &str, key: Uuid) -> Result<(), Rejection> {
         if self.unmade.contains(&key) {
             return Err(self.written_here(what.to_owned()));
@@ -550,7 +546,7 @@ impl Change {
         Ok(())
     }
 
-    /// The refusal of what this very entry has written before: nobody has seen that yet.
+    /// Returns the conflict for a record that this entry has already written. No proposer can have seen that write yet.
     const fn written_here(&self, what: String) -> Rejection {
         Rejection::Conflict { what, expected: Revision(0), found: self.revision() }
     }
@@ -559,7 +555,7 @@ impl Change {
         self.touched.insert(key);
     }
 
-    /// Whether this entry has changed a table.
+    /// Returns whether this entry has changed a table.
     fn has_touched(&self, key: &WatchKey) -> bool {
         self.touched.contains(key)
     }

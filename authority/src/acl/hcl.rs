@@ -1,69 +1,66 @@
-//! The part of HCL 1, the dialect of Consul's policies, that rules need: nested items with strings, numbers and here-documents, and the
-//! same as JSON.
+//! A parser for the subset of HCL 1 that Consul policies and config entries use: nested items with strings, numbers and
+//! heredocs, or the equivalent JSON.
 //!
-//! No templates: nothing in a policy or a config entry has them. HCL 2 parsers refuse what Consul accepts, such as two settings on one
-//! line.
+//! Templates are not supported, because policies and config entries never contain them. An HCL 2 parser would reject
+//! input that Consul accepts, such as two settings on one line.
 
 use std::{iter::Peekable, str::Chars};
 
 use crate::redacted::Given;
 
-/// How deep values may be nested: a rule of a namespace in JSON, each part of it in a list, needs nine levels.
+/// Maximum nesting depth of values. A namespace rule in JSON needs nine levels if each of its parts is wrapped in a
+/// list.
 const DEPTH_MAX: usize = 12;
 
-/// Why a text is not read.
+/// A syntax error in HCL or JSON input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
-    /// Something else was expected.
     #[error("line {line}: expected {expected}, found {found}")]
     Unexpected {
-        /// The line, from 1 upwards.
+        /// The line number, starting at 1.
         line: usize,
-        /// What was expected.
         expected: &'static str,
-        /// What is there, escaped.
+        /// The input that was found instead, escaped for display.
         found: String,
     },
-    /// Values are nested too deep.
-    #[error("line {line}: values are nested deeper than {DEPTH_MAX}")]
+    #[error("line {line}: values are nested more than {DEPTH_MAX} levels deep")]
     TooDeep {
-        /// The line, from 1 upwards.
+        /// The line number, starting at 1.
         line: usize,
     },
 }
 
-/// A text, and where it stands.
+/// A string from the input, with its line number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text {
-    /// The text.
     pub text: String,
-    /// The line, from 1 upwards.
+    /// The line number, starting at 1.
     pub line: usize,
 }
 
-/// What an item is set to.
+/// The value of an HCL item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A text in quotes.
+    /// A quoted string or a heredoc.
     Text(Text),
-    /// A number, `true` or `false`: config entries have them. Of rules only those that Consul ignores.
+    /// An unquoted literal: a number, `true` or `false`. Config entries use these. In ACL rules they appear only in
+    /// settings that Consul ignores.
     Word(Text),
-    /// Values in brackets.
+    /// A list in square brackets.
     List(Vec<Value>),
-    /// Items in braces.
+    /// An object in braces.
     Object(Vec<Item>),
 }
 
-/// `key = value`, `key "label" { ... }`, or `"key": value`: one or more keys and a value.
+/// An HCL item, which has one or more keys and a value: `key = value`, `key "label" { ... }` or `"key": value`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// Its name, and the labels of a block.
+    /// The item's name, followed by its labels if it is a block.
     pub keys: Vec<Text>,
-    /// What it is set to.
     pub value: Value,
 }
 
-/// Reads rules or a config entry: items, or one JSON object.
+/// Parses ACL rules or a config entry, given as a sequence of HCL items or as one JSON object.
 pub fn parse(text: &str) -> Result<Vec<Item>, SyntaxError> {
     let mut parser = Parser { tokens: Lexer::new(text), peeked: None };
     let is_json = matches!(parser.peek()?.kind, Kind::Sign('{'));
@@ -75,7 +72,7 @@ pub fn parse(text: &str) -> Result<Vec<Item>, SyntaxError> {
     };
     let last = parser.next()?;
     if is_json && last.kind != Kind::End {
-        return Err(last.unexpected("the end of the text"));
+        return Err(last.unexpected("the end of the input"));
     }
     Ok(items)
 }
@@ -100,7 +97,7 @@ impl Token {
             Kind::Word(word) => format!("`{}`", Given::new(word)),
             Kind::Text(text) => format!("\"{}\"", Given::new(text)),
             Kind::Sign(sign) => format!("`{}`", sign.escape_debug()),
-            Kind::End => "the end of the text".into(),
+            Kind::End => "the end of the input".into(),
         };
         SyntaxError::Unexpected { line: self.line, expected, found }
     }
@@ -131,7 +128,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Items up to `end`, which is taken unless it is the end of the text.
+    /// Parses items until the token `end`, and consumes that token unless it is the end of the input.
     fn items(&mut self, depth: usize, end: Kind) -> Result<Vec<Item>, SyntaxError> {
         let mut items = Vec::new();
         while self.peek()?.kind != end {
@@ -180,7 +177,7 @@ impl Parser<'_> {
                 self.next()?;
                 Ok(Value::List(values))
             }
-            _ => Err(token.unexpected("a string in quotes or `{`")),
+            _ => Err(token.unexpected("a quoted string or `{`")),
         }
     }
 }
@@ -271,21 +268,22 @@ impl<'a> Lexer<'a> {
                 Some('"') => return Ok(text),
                 Some('\\') => text.push(self.escaped()?),
                 Some('$' | '%') if self.characters.peek() == Some(&'{') => {
-                    return Err(unexpected(line, "a string without a template", Some('{')));
+                    return Err(unexpected(line, "a string without template syntax", Some('{')));
                 }
                 Some(character) if !character.is_control() => text.push(character),
-                other => return Err(unexpected(line, "the end of the string on its line", other)),
+                other => return Err(unexpected(line, "a closing quote on the same line", other)),
             }
         }
     }
 
-    /// `<<EOF`, lines, and a line with that word alone; after `<<-` it may be indented.
+    /// Parses a heredoc: `<<EOF`, the content, and a line that contains only the delimiter. After `<<-`, the delimiter
+    /// may be indented.
     fn here_document(&mut self) -> Result<String, SyntaxError> {
         let begin = self.line;
         let first = self.line();
         let word = first.strip_prefix("<<").map(|word| word.strip_prefix('-').unwrap_or(word).trim());
         let word = word.filter(|word| !word.is_empty() && word.chars().all(is_word));
-        let word = word.ok_or_else(|| unexpected(begin, "a string in quotes or `{`", Some('<')))?.to_owned();
+        let word = word.ok_or_else(|| unexpected(begin, "a quoted string or `{`", Some('<')))?.to_owned();
         let mut text = String::new();
         while self.characters.peek().is_some() {
             let line = self.line();
@@ -298,7 +296,7 @@ impl<'a> Lexer<'a> {
         Err(unexpected(begin, "the end of the here-document", None))
     }
 
-    /// The rest of the line, which is taken.
+    /// Consumes and returns the rest of the current line.
     fn line(&mut self) -> String {
         let mut line = String::new();
         for character in self.characters.by_ref() {

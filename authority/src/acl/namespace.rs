@@ -1,8 +1,8 @@
-//! Namespaces: what belongs to a team. Services, tokens, policies and roles have their names there, and its administrators give away nothing
-//! outside of it.
+//! Namespaces scope the names of a team's services, tokens, policies and roles. A namespace administrator cannot grant
+//! permissions outside the namespace.
 //!
-//! A namespace is stored as the role that all of its tokens have, since that is what its default policies are to them. So tokens, whose
-//! stored form has no place for a namespace, link it among their roles, and every datacenter follows it with the roles.
+//! A namespace is stored as a role that all of its tokens have, because its default policies act like a role. Tokens
+//! have no stored namespace field, so they link that role instead, and namespaces replicate along with roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,64 +14,66 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most pairs of a namespace's `Meta`, and the longest key and value: Consul's.
+/// Maximum number of pairs in a namespace's `Meta`. This limit and the two below are the same as Consul's.
 pub const META_PAIRS_MAX: usize = 64;
-/// The longest key.
+/// Maximum length of a `Meta` key.
 pub const META_KEY_BYTES_MAX: usize = 128;
-/// The longest value.
+/// Maximum length of a `Meta` value.
 pub const META_VALUE_BYTES_MAX: usize = 512;
 
-/// What a namespace has beside the role that all of its tokens have.
+/// The namespace-specific fields of a role that represents a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Namespace {
-    /// Roles of `default` that all of its tokens have as well.
+    /// Roles from the `default` namespace that every token in this namespace also has.
     pub roles: Vec<RoleId>,
-    /// Whatever its writer wants to find again.
+    /// Arbitrary user-defined metadata.
     pub meta: BTreeMap<String, String>,
-    /// Set: it is deleted, and its name is not free yet.
+    /// Set if the namespace has been deleted and its name cannot be reused yet.
     pub deletion: Option<Deletion>,
 }
 
-/// A deleted namespace: leaves with its name may still be in use.
+/// The tombstone of a deleted namespace. Certificates that name the namespace may still be in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletion {
-    /// When that was: set by apply.
+    /// The time of deletion. Set by the state machine.
     pub at: Timestamp,
-    /// The datacenters that may not know of it yet.
+    /// The datacenters that have not confirmed the deletion yet.
     pub unconfirmed: BTreeSet<Name>,
-    /// When its last leaf has ended; `None`: a datacenter may still issue some.
+    /// The time at which the namespace's last certificate has expired. `None` while some datacenter may still issue
+    /// certificates for the namespace.
     pub free_at: Option<Timestamp>,
 }
 
-/// The namespace of a policy's or role's stored name, and its name there: `team-a/readers`, `readers` in `default`.
+/// Splits the stored name of a policy or role, such as `team-a/readers`, into its namespace and local name. A name
+/// without a prefix is in `default`.
 pub fn split(name: &str) -> (&str, &str) {
     name.split_once('/').unwrap_or((DEFAULT_NAMESPACE, name))
 }
 
-/// The stored name of a policy or a role of a namespace.
+/// Returns the name under which a policy or role in `namespace` is stored.
 pub fn join(namespace: &Name, name: &str) -> String {
     if namespace.is_default() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
-/// The stored name of the namespace itself, which no role can have.
+/// Returns the name under which the namespace's own record is stored. No ordinary role can have this name.
 pub fn record_name(namespace: &str) -> String {
     format!("{namespace}/")
 }
 
 impl Policy {
-    /// The namespace in which it lies.
+    /// Returns the namespace that contains this policy.
     pub fn namespace(&self) -> &str {
         split(&self.name).0
     }
 }
 
 impl Role {
-    /// The namespace in which it lies, or that it is.
+    /// Returns the namespace that contains this role, or the namespace that the role represents.
     pub fn namespace(&self) -> &str {
         split(&self.name).0
     }
 
-    /// Whether it is a namespace, and one that is there.
+    /// Returns whether this role represents a namespace that has not been deleted.
     pub fn is_live_namespace(&self) -> bool {
         self.of_namespace.as_ref().is_some_and(|namespace| namespace.deletion.is_none())
     }

@@ -1,4 +1,5 @@
-//! Policies: named sets of rules. The HCL text is opaque here; its rules are facts that the proposer extracted.
+//! ACL policies, which are named sets of rules. The proposing server parses the HCL text into rules, and the state
+//! machine treats the text as opaque.
 
 use std::{fmt, sync::Arc};
 
@@ -9,24 +10,22 @@ use crate::{acl::rules::Rule, id::Revision, spiffe::Name};
 
 /// The name of the built-in policy that grants every permission.
 pub const GLOBAL_MANAGEMENT: &str = "global-management";
-/// The most policies of a datacenter.
+/// Maximum number of policies in a datacenter.
 pub const POLICIES_MAX: usize = 10_000;
-/// The longest HCL text.
+/// Maximum length of a policy's HCL text.
 pub const RULES_BYTES_MAX: usize = 64 * 1024;
-/// The longest name.
 pub const POLICY_NAME_BYTES_MAX: usize = 128;
-/// The longest description.
 pub const DESCRIPTION_BYTES_MAX: usize = 512;
 
-/// The id of a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PolicyId(pub Uuid);
 
 impl PolicyId {
-    /// `global-management`, which allows everything and exists from the start (Consul's id).
+    /// The built-in `global-management` policy, which allows everything and always exists. The ID is the same as in
+    /// Consul.
     pub const GLOBAL_MANAGEMENT: Self = Self(Uuid::from_u128(1));
 
-    /// Whether the id is in the range that Consul reserves.
+    /// Returns whether the ID is in the range that Consul reserves.
     pub const fn is_reserved(self) -> bool {
         self.0.as_u128() < 256
     }
@@ -38,23 +37,19 @@ impl fmt::Display for PolicyId {
     }
 }
 
-/// A named set of rules.
+/// A named set of ACL rules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Its id.
     pub id: PolicyId,
-    /// Its name, unique; that of one in a namespace begins with that one's: `team-a/readers`.
+    /// The unique name. Outside `default`, it is prefixed with the namespace: `team-a/readers`.
     pub name: String,
-    /// What it is for.
     pub description: String,
-    /// The HCL text, as it was written.
+    /// The original HCL text.
     pub source: String,
-    /// What the text says.
+    /// The rules parsed from `source`.
     pub rules: Arc<[Rule]>,
-    /// The datacenters where it holds; empty: all.
+    /// The datacenters in which the policy applies. An empty list means all datacenters.
     pub datacenters: Vec<Name>,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }

@@ -1,9 +1,9 @@
-//! What a token may do: the decision over its rules, as Consul takes it.
+//! Evaluates a token's ACL rules with Consul's semantics. The order of policies and rules never matters.
 //!
-//! The rule of the exact name decides, else that of the longest prefix; among rules of the same scope deny beats write, write beats list,
-//! list beats read. No rule: denied. Rules for one namespace come before those for many, and a token's own before what all in its namespace
-//! have. The order of policies and of rules never matters. Rules about intentions have no letter case, as their destinations have none.
-//! Only names that were read can be asked about: a right on the text of a path would be another one than on what is done there.
+//! An exact name wins, then the longest prefix. Within one scope, deny beats write, write beats list, and list beats
+//! read. The default is deny. Rules for one namespace override rules for many, and a token's own rules override its
+//! namespace's defaults. Intention rules are case-insensitive, like intention destinations. Checks accept only parsed
+//! names, because a raw URL path could name a different resource than the one that the request acts on.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,22 +17,22 @@ use crate::{
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffePath},
 };
 
-/// What Consul appends to a service's name for its sidecar.
+/// The suffix that Consul appends to a service's name to name its sidecar proxy.
 const SIDECAR_SUFFIX: &str = "-sidecar-proxy";
 
 /// A permission that a token lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lacks<'a> {
-    /// As Consul names it.
+    /// The permission's name in Consul, such as `service:write`.
     pub permission: &'static str,
-    /// What it would be on.
+    /// The resource on which the permission is required.
     pub on: &'a Name,
     /// Printed before the name; see [`Authorizer::qualifier`].
     qualifier: &'static str,
 }
 
 impl Lacks<'_> {
-    /// Consul's sentence, without its beginning `Permission denied`.
+    /// Formats Consul's error message for the missing permission, without the `Permission denied` prefix.
     pub fn of(self, accessor: AccessorId) -> String {
         let Self { permission, on, qualifier } = self;
         let on = Given::new(on.as_str());
@@ -40,30 +40,30 @@ impl Lacks<'_> {
     }
 }
 
-/// What one token may do.
+/// The effective permissions of one token.
 #[derive(Clone, Debug, Default)]
 pub struct Authorizer {
     is_management: bool,
     policies: Vec<Arc<[Rule]>>,
     services: Vec<Name>,
     nodes: Vec<Name>,
-    /// What every token of its namespace may do.
+    /// The default permissions of every token in the same namespace.
     defaults: Option<Arc<Self>>,
 }
 
 impl Authorizer {
-    /// Everything is allowed.
+    /// Creates an authorizer that allows everything.
     pub fn management() -> Self {
         Self::default().with_management()
     }
 
-    /// The same beside `global-management`, which allows everything that no rule of another policy denies.
+    /// Adds the `global-management` policy, which allows everything that no rule of another policy denies.
     pub const fn with_management(mut self) -> Self {
         self.is_management = true;
         self
     }
 
-    /// What the rules of these policies, being these services and being these nodes allow; nothing else is.
+    /// Creates an authorizer that allows only what the given policies, service identities and node identities grant.
     pub fn new(
         policies: impl IntoIterator<Item = Arc<[Rule]>>,
         services: impl IntoIterator<Item = Name>,
@@ -78,23 +78,23 @@ impl Authorizer {
         }
     }
 
-    /// The same with what counts where this says nothing.
+    /// Sets the fallback permissions, which apply when none of the token's own rules match.
     pub fn with_defaults(mut self, defaults: Self) -> Self {
         self.defaults = Some(Arc::new(defaults));
         self
     }
 
-    /// What counts where its own rules say nothing.
+    /// Returns the fallback permissions, which apply when none of the token's own rules match.
     pub fn defaults(&self) -> Option<&Self> {
         self.defaults.as_deref()
     }
 
-    /// Whether everything is allowed that no rule denies.
+    /// Returns whether the token has `global-management`, which allows everything that no rule denies.
     pub const fn is_management(&self) -> bool {
         self.is_management
     }
 
-    /// Whether it allows anything at all.
+    /// Returns whether the token has at least one permission.
     pub fn allows_something(&self) -> bool {
         let is_anybody = !self.services.is_empty() || !self.nodes.is_empty();
         let allows = |rule: &Rule| rule.access != Access::Deny;
@@ -104,42 +104,44 @@ impl Authorizer {
             || self.defaults().is_some_and(Self::allows_something)
     }
 
-    /// The rules of its policies.
+    /// Returns the rules of all of the token's policies.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.policies.iter().flat_map(|policy| policy.iter())
     }
 
-    /// The services that it may be.
+    /// Returns the token's service identities.
     pub fn services(&self) -> &[Name] {
         &self.services
     }
 
-    /// The nodes that it may be.
+    /// Returns the token's node identities.
     pub fn nodes(&self) -> &[Name] {
         &self.nodes
     }
 
-    /// Whether a service may be seen.
+    /// Returns whether the token has `service:read` on the service.
     pub fn service_read(&self, name: &Name) -> bool {
         self.allows(Resource::Service, name.namespace(), name.local(), Access::Read)
     }
 
-    /// Whether a service may be registered, and be.
+    /// Returns whether the token has `service:write`, which allows it to register the service and act as it.
     pub fn service_write(&self, name: &Name) -> bool {
         self.allows(Resource::Service, name.namespace(), name.local(), Access::Write)
     }
 
-    /// Whether the intentions of a destination may be seen; of `*`: those of any.
+    /// Returns whether the token may read the intentions of `destination`. For a wildcard, read access to any one
+    /// destination is enough.
     pub fn intention_read(&self, destination: &Party) -> bool {
         match destination {
             Party::Service(name) => self.allows(Resource::Intention, name.namespace(), name.local(), Access::Read),
-            // No rule names one.
+            // An ACL rule cannot name a full SPIFFE ID.
             Party::Account(_) | Party::Foreign(_) => self.allows_all(Resource::Intention, Region::Every, Access::Read),
             wide => self.allows_any(Resource::Intention, Region::of(wide), Access::Read),
         }
     }
 
-    /// Whether the intentions of a destination may be written; of `*`: those of all.
+    /// Returns whether the token may write the intentions of `destination`. A wildcard requires write access to all
+    /// destinations that it covers.
     pub fn intention_write(&self, destination: &Party) -> bool {
         match destination {
             Party::Service(name) => self.allows(Resource::Intention, name.namespace(), name.local(), Access::Write),
@@ -147,7 +149,7 @@ impl Authorizer {
         }
     }
 
-    /// Whether a leaf with this name may be issued to the token.
+    /// Checks that the token may obtain a certificate for `identity`.
     pub fn may_be<'a>(&self, identity: &'a SpiffePath) -> Result<(), Lacks<'a>> {
         let (permission, on, is_given) = match identity {
             SpiffePath::Service { service, .. } => ("service:write", service, self.service_write(service)),
@@ -155,7 +157,7 @@ impl Authorizer {
             SpiffePath::Server { datacenter } => {
                 ("acl:write", datacenter, self.allows_here(Resource::Acl, "", Access::Write))
             }
-            // Kubernetes says who that is, and no token.
+            // Only a Kubernetes token review can prove this identity. No ACL token grants it.
             SpiffePath::Account { account, .. } => ("kubernetes:review", account, false),
         };
         if is_given {
@@ -165,55 +167,57 @@ impl Authorizer {
         Err(Lacks { permission, on, qualifier: if is_service { self.qualifier(on.as_str()) } else { "" } })
     }
 
-    /// The prefix that makes a service name in a refusal unambiguous. A name in `default` is stored without its namespace, but to the holder
-    /// of a token that works in other namespaces, a bare `web` means the `web` of one of those.
+    /// Returns the prefix that makes a service name in a permission error unambiguous. A name in `default` is stored
+    /// without its namespace, but a user whose token applies to other namespaces would read a bare `web` as the `web`
+    /// in one of those.
     pub fn qualifier(&self, service: &str) -> &'static str {
         let uses_namespaces =
             self.defaults.is_some() || self.rules().any(|rule| matches!(rule.scope, Scope::In { .. }));
         if uses_namespaces && !service.contains('/') { "default/" } else { "" }
     }
 
-    /// Whether a node may be seen.
+    /// Returns whether the token has `node:read` on the node.
     pub fn node_read(&self, name: &Name) -> bool {
         self.allows_here(Resource::Node, name.as_str(), Access::Read)
     }
 
-    /// Whether a node may be registered, and be.
+    /// Returns whether the token has `node:write`, which allows it to register the node and act as it.
     pub fn node_write(&self, name: &Name) -> bool {
         self.allows_here(Resource::Node, name.as_str(), Access::Write)
     }
 
-    /// Whether an agent's own state may be seen.
+    /// Returns whether the token may read an agent's local state.
     pub fn agent_read(&self, node: &Name) -> bool {
         self.allows_here(Resource::Agent, node.as_str(), Access::Read)
     }
 
-    /// Whether an agent may be told what to do.
+    /// Returns whether the token may control an agent.
     pub fn agent_write(&self, node: &Name) -> bool {
         self.allows_here(Resource::Agent, node.as_str(), Access::Write)
     }
 
-    /// Whether the tokens and policies of a namespace may be seen.
+    /// Returns whether the token may read the tokens and policies of `namespace`.
     pub fn acl_read(&self, namespace: &Name) -> bool {
         self.allows(Resource::Acl, namespace.as_str(), "", Access::Read)
     }
 
-    /// Whether the tokens and policies of some namespace may be seen.
+    /// Returns whether the token has `acl:read` in at least one namespace.
     pub fn acl_read_somewhere(&self) -> bool {
         self.allows_any(Resource::Acl, Region::Every, Access::Read)
     }
 
-    /// Whether the token has `acl:write` in at least one namespace.
+    /// Returns whether the token has `acl:write` in at least one namespace.
     pub fn acl_write_somewhere(&self) -> bool {
         self.allows_any(Resource::Acl, Region::Every, Access::Write)
     }
 
-    /// Whether the tokens and policies of a namespace may be written.
+    /// Returns whether the token may write the tokens and policies of `namespace`.
     pub fn acl_write(&self, namespace: &Name) -> bool {
         self.allows(Resource::Acl, namespace.as_str(), "", Access::Write)
     }
 
-    /// Whether a namespace may be seen: as Consul has it, by whoever may see anything in it.
+    /// Returns whether the token may read a namespace. As in Consul, read access to anything in the namespace is
+    /// enough.
     pub fn namespace_read(&self, namespace: &Name) -> bool {
         let region = || Region::Of(namespace.as_str());
         let seen = [Resource::Acl, Resource::Service, Resource::Intention, Resource::Key, Resource::Session];
@@ -222,49 +226,51 @@ impl Authorizer {
             || seen.into_iter().any(|resource| self.allows_any(resource, region(), Access::Read))
     }
 
-    /// Whether a namespace may be made, changed and deleted.
+    /// Returns whether the token may create, update and delete a namespace.
     pub fn namespace_write(&self, namespace: &Name) -> bool {
         self.operator_write() || self.allows_here(Resource::Namespace, namespace.as_str(), Access::Write)
     }
 
-    /// Whether configuration and members may be seen.
+    /// Returns whether the token may read the cluster's configuration and membership.
     pub fn operator_read(&self) -> bool {
         self.allows_here(Resource::Operator, "", Access::Read)
     }
 
-    /// Whether configuration and members may be changed.
+    /// Returns whether the token may change the cluster's configuration and membership.
     pub fn operator_write(&self) -> bool {
         self.allows_here(Resource::Operator, "", Access::Write)
     }
 
-    /// Whether what concerns the mesh as a whole may be seen.
+    /// Returns whether the token may read mesh-wide settings.
     pub fn mesh_read(&self) -> bool {
         self.allows_here(Resource::Mesh, "", Access::Read)
     }
 
-    /// Whether what concerns the mesh as a whole may be changed.
+    /// Returns whether the token may change mesh-wide settings.
     pub fn mesh_write(&self) -> bool {
         self.allows_here(Resource::Mesh, "", Access::Write)
     }
 
-    /// Whether an access of this name is allowed on a resource; `None`: there is no such access.
+    /// Returns whether the access level named by `access` is allowed on a resource. Returns `None` unless `access` is
+    /// `read`, `list` or `write`.
     pub fn allows_named(&self, resource: Resource, namespace: &Name, name: &str, access: &str) -> Option<bool> {
         let wanted = [Access::Read, Access::List, Access::Write].into_iter().find(|it| it.to_string() == access)?;
         let namespace = if resource.is_of_datacenter() { DEFAULT_NAMESPACE } else { namespace.as_str() };
         Some(self.allows(resource, namespace, name, wanted))
     }
 
-    /// The same of what lies in no namespace but `default`.
+    /// Checks access to a resource that exists only in the `default` namespace.
     fn allows_here(&self, resource: Resource, name: &str, wanted: Access) -> bool {
         self.allows(resource, DEFAULT_NAMESPACE, name, wanted)
     }
 
-    /// Whether this much is allowed on the resource of this name; the name is empty where a resource has none.
+    /// Returns whether `wanted` access is allowed on the named resource. `name` is empty for resource types that have
+    /// no names.
     fn allows(&self, resource: Resource, namespace: &str, name: &str, wanted: Access) -> bool {
         self.decide(resource, namespace, name).is_some_and(|access| access.allows(wanted))
     }
 
-    /// Whether some rule allows this much on some name.
+    /// Returns whether any rule grants `wanted` access on at least one name in `region`.
     fn allows_any(&self, resource: Resource, region: Region<'_>, wanted: Access) -> bool {
         let rules = self.by_place(resource, region);
         let is_about_all = rules.keys().any(|place| place.is_all_of(region));
@@ -272,7 +278,8 @@ impl Authorizer {
         rules.values().any(|access| access.allows(wanted)) || (!is_about_all && of_defaults())
     }
 
-    /// Whether this much is allowed on every name: a rule for all allows it, and none that comes before it takes it back.
+    /// Returns whether `wanted` access is allowed on every name in `region`. A catch-all rule must grant it, and no
+    /// rule of higher precedence may restrict it.
     fn allows_all(&self, resource: Resource, region: Region<'_>, wanted: Access) -> bool {
         let rules = self.by_place(resource, region);
         if rules.is_empty() {
@@ -281,13 +288,14 @@ impl Authorizer {
         let whole =
             rules.keys().filter(|place| place.is_all_of(region)).map(|place| place.namespaces.specificity()).max();
         let mut deciding = rules.iter().filter(|(place, _)| Some(place.namespaces.specificity()) >= whole);
-        // Beside `global-management` a rule for all names that allows less takes nothing back, as where one name is asked about.
+        // A weaker catch-all rule, other than deny, does not restrict `global-management`. This matches the check for a
+        // single name.
         let is_overruled =
             |place: &Place<'_>, access: Access| self.is_management && place.names.is_all() && access != Access::Deny;
         whole.is_some() && deciding.all(|(place, access)| access.allows(wanted) || is_overruled(place, *access))
     }
 
-    /// The access that the deciding rule gives; `None`: no rule speaks of it.
+    /// Returns the access level of the winning rule, or `None` if no rule matches.
     fn decide(&self, resource: Resource, namespace: &str, name: &str) -> Option<Access> {
         let own = self.decide_by_own(resource, namespace, name);
         own.or_else(|| self.defaults.as_ref()?.decide(resource, namespace, name))
@@ -304,7 +312,7 @@ impl Authorizer {
             }
         });
         match best {
-            // Consul's: without a rule of their own, the mesh and peerings follow the rule for operators.
+            // As in Consul, `mesh` and `peering` fall back to the `operator` rule if they have no rule of their own.
             None if matches!(resource, Resource::Mesh | Resource::Peering) => {
                 self.decide_by_own(Resource::Operator, namespace, name)
             }
@@ -312,7 +320,8 @@ impl Authorizer {
         }
     }
 
-    /// The rules of a resource that reach into a region, those of the same place merged.
+    /// Returns the rules for `resource` that overlap `region`. Rules with the same target are merged into the strongest
+    /// one.
     fn by_place<'a>(&'a self, resource: Resource, region: Region<'_>) -> BTreeMap<Place<'a>, Access> {
         let mut merged = BTreeMap::new();
         self.for_each(resource, |place, access| {
@@ -348,7 +357,7 @@ impl Authorizer {
                     visit(at(Part::Sidecar(name)), Access::Read);
                     visit(at(Part::Prefix("")), Access::Read);
                 }
-                // Nodes belong to the whole datacenter.
+                // Nodes are not namespaced.
                 Resource::Node => visit(Place::here(Part::Prefix("")), Access::Read),
                 _ => {}
             }
@@ -363,12 +372,12 @@ impl Authorizer {
     }
 }
 
-/// What a wildcard stands for.
+/// The namespaces that a wildcard covers.
 #[derive(Clone, Copy, Debug)]
 enum Region<'a> {
-    /// Every name of this namespace.
+    /// All names in one namespace.
     Of(&'a str),
-    /// Every name there is.
+    /// All names in all namespaces.
     Every,
 }
 
@@ -383,7 +392,7 @@ impl<'a> Region<'a> {
     }
 }
 
-/// Where a rule holds: in which namespaces, and for which names there.
+/// The namespaces, and the names within them, that a rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Place<'a> {
     namespaces: Part<'a>,
@@ -392,13 +401,11 @@ struct Place<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part<'a> {
-    /// All of them, as exactly as if each were named.
+    /// Matches every name, with the same precedence as an exact match.
     Every,
-    /// This name.
     Exact(&'a str),
-    /// The name of this service's sidecar.
+    /// Matches the name of this service's sidecar proxy.
     Sidecar(&'a str),
-    /// Names that begin so.
     Prefix(&'a str),
 }
 
@@ -412,19 +419,19 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// In the namespace of everything that names no other.
+    /// Creates a target in the `default` namespace.
     const fn here(names: Part<'a>) -> Self {
         Self { namespaces: Part::Exact(DEFAULT_NAMESPACE), names }
     }
 
     fn covers(self, resource: Resource, namespace: &str, name: &str) -> bool {
         let names = self.names;
-        // `DB` and `db` are one destination: a deny of the one that left the other open would deny nothing.
+        // `DB` and `db` are the same destination, so a deny rule must cover both, or it could be bypassed.
         let is_named = if resource == Resource::Intention { names.covers_any_case(name) } else { names.covers(name) };
         is_named && self.namespaces.covers(namespace)
     }
 
-    /// Whether it has any name of the region.
+    /// Returns whether this target covers at least one name in `region`.
     fn is_in(self, region: Region<'_>) -> bool {
         match region {
             Region::Of(namespace) => self.namespaces.covers(namespace),
@@ -432,7 +439,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Whether it has every name of the region.
+    /// Returns whether this target covers every name in `region`.
     fn is_all_of(self, region: Region<'_>) -> bool {
         self.names.is_all() && (matches!(region, Region::Of(_)) || self.namespaces.is_all())
     }
@@ -459,7 +466,7 @@ impl<'a> Part<'a> {
         }
     }
 
-    /// The same where letter case does not tell names apart.
+    /// Like `covers`, but ignores ASCII case.
     fn covers_any_case(self, name: &str) -> bool {
         match self {
             Self::Every => true,
@@ -485,12 +492,12 @@ impl<'a> Part<'a> {
     }
 }
 
-/// Whether a name begins so, in any letter case.
+/// Returns whether `name` starts with `prefix`, ignoring ASCII case.
 fn begins(name: &str, prefix: &str) -> bool {
     name.as_bytes().get(..prefix.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(prefix.as_bytes()))
 }
 
-/// Which of two rules of the same scope decides.
+/// Ranks access levels. Of two rules with the same scope, the one with the higher rank wins.
 const fn strength(access: Access) -> u8 {
     match access {
         Access::Deny => 3,

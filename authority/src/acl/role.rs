@@ -1,34 +1,30 @@
-//! Roles: policies and identities that many tokens share. Whoever changes a role changes what all of them may do.
+//! ACL roles: sets of policies and identities that many tokens share. Changing a role changes the permissions of every
+//! token that has it.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Namespace, NodeIdentity, PolicyId, RoleId, ServiceIdentity};
 use crate::id::Revision;
 
-/// The most roles of a datacenter, its namespaces among them.
+/// Maximum number of roles in a datacenter, including the roles that represent namespaces.
 pub const ROLES_MAX: usize = 20_000;
-/// The longest name.
 pub const ROLE_NAME_BYTES_MAX: usize = 256;
 
 /// A named set of policies and identities.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// Its id. No policy has it: both are followed in one table.
+    /// The role's ID. It never equals a policy's ID, because roles and policies are replicated in one table.
     pub id: RoleId,
-    /// Its name, unique; that of one in a namespace begins with that one's: `team-a/readers`.
+    /// The unique name. Outside `default`, it is prefixed with the namespace: `team-a/readers`.
     pub name: String,
-    /// What it is for.
     pub description: String,
-    /// Its policies.
     pub policies: Vec<PolicyId>,
-    /// The services that its tokens may be.
+    /// The services that tokens with this role may act as.
     pub service_identities: Vec<ServiceIdentity>,
-    /// The nodes that its tokens may be.
+    /// The nodes that tokens with this role may act as.
     pub node_identities: Vec<NodeIdentity>,
-    /// Set: it is a namespace.
+    /// Set if this role represents a namespace.
     pub of_namespace: Option<Namespace>,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }

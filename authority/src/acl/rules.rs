@@ -1,4 +1,5 @@
-//! The rules of a policy, as facts: what Consul's HCL or JSON text says, extracted by the proposer. Apply never parses.
+//! Parses the HCL or JSON text of a Consul ACL policy into rules. The proposing server does the parsing, never the
+//! state machine.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -10,13 +11,13 @@ use super::{
 };
 use crate::{redacted::Given, spiffe::Name};
 
-/// The most rules of one policy: each decision looks at all of them.
+/// Maximum number of rules in one policy. Every authorization check scans all of them.
 pub const RULES_MAX: usize = 1024;
 
-/// What a rule is about.
+/// The type of resource that an ACL rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Resource {
-    /// Tokens, policies and everything else of access control.
+    /// Tokens, policies and all other ACL objects.
     Acl,
     /// Agents, by node name.
     Agent,
@@ -32,13 +33,13 @@ pub enum Resource {
     Key,
     /// The gossip keyring.
     Keyring,
-    /// What concerns the mesh as a whole.
+    /// Mesh-wide settings.
     Mesh,
     /// Nodes, by name.
     Node,
-    /// What operators do.
+    /// Cluster operations.
     Operator,
-    /// Peerings.
+    /// Cluster peerings.
     Peering,
     /// Prepared queries, by name.
     Query,
@@ -69,14 +70,14 @@ impl Resource {
         ("session", Self::Session),
     ];
 
-    /// The resource of this name, as Consul's routes have it.
+    /// Looks up a resource type by the name that Consul's HTTP API uses for it.
     pub fn of_name(name: &str) -> Option<Self> {
         let others = [("intention", Self::Intention), ("namespace", Self::Namespace)];
         let mut known = Self::GLOBAL.into_iter().chain(Self::NAMED).chain(others);
         known.find(|(known, _)| *known == name).map(|(_, resource)| resource)
     }
 
-    /// Whether there is one of it for the whole datacenter, and none in another namespace than `default`.
+    /// Returns whether this resource type is datacenter-wide, and therefore exists only in the `default` namespace.
     pub const fn is_of_datacenter(self) -> bool {
         !matches!(
             self,
@@ -90,7 +91,7 @@ impl Resource {
         )
     }
 
-    /// What the `intentions` of its block are about.
+    /// Returns the resource type that the `intentions` setting in this resource's block applies to.
     const fn intentions(self) -> Option<Self> {
         match self {
             Self::Service => Some(Self::Intention),
@@ -100,35 +101,31 @@ impl Resource {
     }
 }
 
-/// Which of them.
+/// The resource names that an ACL rule applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Scope {
-    /// All; the resource has no names.
+    /// The whole resource type, for types that have no names.
     All,
-    /// The one of this name.
+    /// The resource with exactly this name.
     Exact(String),
-    /// Those whose names begin so.
+    /// All resources whose names have this prefix.
     Prefix(String),
-    /// Those of other namespaces; the variants before are about `default`.
+    /// Resources in explicitly named namespaces. The other variants apply to `default`.
     In {
-        /// Which namespaces.
         namespaces: Names,
-        /// Which names there.
+        /// The resource names within those namespaces.
         names: Names,
     },
 }
 
-/// Some names.
+/// An exact name or a name prefix in an ACL rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Names {
-    /// This one.
     Exact(String),
-    /// Those that begin so.
     Prefix(String),
 }
 
 impl Names {
-    /// The text.
     pub const fn as_str(&self) -> &str {
         match self {
             Self::Exact(text) | Self::Prefix(text) => text.as_str(),
@@ -137,7 +134,7 @@ impl Names {
 }
 
 impl Scope {
-    /// The same names in these namespaces.
+    /// Returns a scope that applies the same names to `namespaces`.
     fn within(self, namespaces: &Names) -> Self {
         let names = match self {
             Self::All => Names::Prefix(String::new()),
@@ -148,7 +145,7 @@ impl Scope {
         Self::In { namespaces: namespaces.clone(), names }
     }
 
-    /// How many bytes its names have.
+    /// Returns the total length in bytes of the names in this scope.
     pub const fn name_bytes(&self) -> usize {
         match self {
             Self::All => 0,
@@ -158,26 +155,24 @@ impl Scope {
     }
 }
 
-/// What may be done.
+/// The access level that an ACL rule grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Access {
-    /// Nothing.
     Deny,
-    /// Read.
     Read,
-    /// Read and list; only keys know it.
+    /// Read and list access. Only `key` rules support this level.
     List,
-    /// Everything.
+    /// Full access.
     Write,
 }
 
 impl Access {
-    /// Whether this much is enough for what is wanted.
+    /// Returns whether this access level includes `wanted`.
     pub fn allows(self, wanted: Self) -> bool {
         self >= wanted && self != Self::Deny
     }
 
-    /// In any letter case, as Consul reads them.
+    /// Parses an access level. Like Consul, it ignores case.
     fn read(text: &Text, has_list: bool) -> Result<Self, RulesError> {
         match text.text.to_ascii_lowercase().as_str() {
             "deny" => Ok(Self::Deny),
@@ -200,84 +195,67 @@ impl fmt::Display for Access {
     }
 }
 
-/// One rule.
+/// One rule of an ACL policy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rule {
-    /// What it is about.
     pub resource: Resource,
-    /// Which of them.
     pub scope: Scope,
-    /// What may be done.
     pub access: Access,
 }
 
-/// Why a policy's text is refused.
+/// An error in the rules of an ACL policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RulesError {
-    /// Too much text.
-    #[error("the rules have {bytes} bytes, at most {RULES_BYTES_MAX} are allowed")]
+    #[error("the rules are too long: {bytes} bytes, at most {RULES_BYTES_MAX} are allowed")]
     TooLarge {
-        /// Its size.
         bytes: usize,
     },
-    /// Too many rules.
     #[error("the policy has more than {RULES_MAX} rules")]
     TooMany,
-    /// Neither HCL nor JSON.
+    /// The text is neither valid HCL nor valid JSON.
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
-    /// An access level that the resource does not have.
+    /// An access level that the resource type does not support.
     #[error(
-        "line {line}: `{}` is not a level of access here; known are deny, read, write, and for keys list",
+        "line {line}: `{}` is not a valid access level here; expected deny, read, write, or list (key rules only)",
         Given::new(found)
     )]
     UnknownAccess {
-        /// The line.
         line: usize,
-        /// What was read.
         found: String,
     },
-    /// A name that nothing has: what it is meant for would be left to other rules.
+    /// A name that contains whitespace. The rule could never match, so other rules would govern the intended resource.
     #[error(
-        "line {line}: `{resource}` names `{}`, which has white space in it: nothing has such a name",
+        "line {line}: the `{resource}` rule for `{}` can never match, because names cannot contain white space",
         Given::new(name)
     )]
     SpaceInName {
-        /// The line.
         line: usize,
-        /// The resource.
         resource: String,
-        /// The name.
         name: String,
     },
-    /// A right over what no namespace but `default` has, or over another namespace.
+    /// A rule inside a namespace that applies to a datacenter-wide resource or to another namespace.
     #[error("line {line}: `{resource}` {why}")]
     NotInNamespace {
-        /// The line.
         line: usize,
-        /// The resource.
         resource: String,
-        /// Why it cannot be, and what to do.
+        /// The reason and the remedy, worded to follow the resource name in the message.
         why: &'static str,
     },
-    /// A block that does not say what may be done.
+    /// A block without a `policy` setting.
     #[error("line {line}: the `{resource}` block has no `policy`, such as `policy = \"read\"`{}", unknown_setting(unknown.as_deref()))]
     NoPolicy {
-        /// The line.
         line: usize,
-        /// The resource.
         resource: String,
-        /// A setting that it has, and that nobody knows: `policy` misspelt, perhaps.
+        /// The first unknown setting in the block, which may be a misspelling of `policy`.
         unknown: Option<String>,
     },
-    /// A rule in another form than its resource's.
-    #[error("line {line}: `{resource}` is written {expected}")]
+    /// A rule whose syntax does not fit its resource type.
+    #[error("line {line}: `{resource}` must be written {expected}")]
     Form {
-        /// The line.
         line: usize,
-        /// The resource.
         resource: String,
-        /// The form.
+        /// A description of the expected syntax.
         expected: &'static str,
     },
 }
@@ -292,30 +270,31 @@ fn known_resources() -> String {
     global.chain(named).collect::<Vec<_>>().join(", ")
 }
 
-const GLOBAL_FORM: &str = "with one level of access, such as `operator = \"read\"`";
+const GLOBAL_FORM: &str = "with a single access level, such as `operator = \"read\"`";
 const NAMED_FORM: &str = "with a name and a block, such as `service \"web\" { policy = \"write\" }`";
 const NAMESPACE_FORM: &str =
     "with a name and a block, such as `namespace \"team-a\" { service_prefix \"\" { policy = \"read\" } }`";
 
-/// What Consul's Enterprise edition refuses in a namespace too: operators alone may give it away, for the whole datacenter.
+/// Resource types that a namespace cannot grant, as in Consul Enterprise. Only operators can grant them, for the whole
+/// datacenter.
 const OF_OPERATORS: [Resource; 4] = [Resource::Event, Resource::Keyring, Resource::Operator, Resource::Query];
 
-/// What the text of a policy says.
+/// The result of parsing a policy's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadRules {
-    /// Its rules, sorted, each once.
+    /// The rules, sorted and deduplicated.
     pub rules: Vec<Rule>,
-    /// What Consul ignores, and so does this: a sentence each.
+    /// One warning for each setting that was ignored. Consul ignores the same settings.
     pub ignored: Vec<String>,
 }
 
-/// Reads the text of a policy, in Consul's HCL or as JSON, as Consul reads it: names of settings have no letter case, and what it does not
-/// know is ignored. No text is no rule.
+/// Parses the HCL or JSON text of a policy as Consul does: setting names are case-insensitive, and unknown settings are
+/// ignored. Empty text yields no rules.
 pub fn parse_rules(source: &str) -> Result<ReadRules, RulesError> {
     read_rules(source, None)
 }
 
-/// The same of a policy that lies in a namespace: its rules hold there and nowhere else.
+/// Parses the text of a policy that belongs to `namespace`. The resulting rules apply only in that namespace.
 pub fn parse_rules_of(namespace: &Name, source: &str) -> Result<ReadRules, RulesError> {
     read_rules(source, (!namespace.is_default()).then(|| Names::Exact(namespace.to_string())))
 }
@@ -331,19 +310,20 @@ fn read_rules(source: &str, within: Option<Names>) -> Result<ReadRules, RulesErr
     Ok(ReadRules { rules: rules.found.into_iter().collect(), ignored: rules.ignored })
 }
 
-/// The most that is told of what is ignored.
+/// Maximum number of warnings about ignored settings.
 const IGNORED_MAX: usize = 8;
 
 #[derive(Default)]
 struct Rules {
     found: BTreeSet<Rule>,
     ignored: Vec<String>,
-    /// The namespaces that the rules which come now are about; `None`: `default`.
+    /// The namespaces that the rules being parsed apply to. `None` means `default`.
     within: Option<Names>,
 }
 
 impl Rules {
-    /// JSON has no comments, and people write them under this name.
+    /// Records a warning about an ignored setting. The key `//` is exempt, because it is a common way to write comments
+    /// in JSON.
     fn ignore(&mut self, key: &Text, why: &str) {
         if key.text != "//" && self.ignored.len() < IGNORED_MAX {
             self.ignored.push(format!("line {}: `{}` has no effect: {why}", key.line, Given::new(&key.text)));
@@ -359,7 +339,7 @@ impl Rules {
         if let Some(global) = find(&resource.text, &Resource::GLOBAL) {
             let (Value::Text(access), []) = (&item.value, names) else { return Err(form(resource, GLOBAL_FORM)) };
             self.check_namespace(resource, global)?;
-            // Of two settings of one name the last one holds, as in every object of HCL and JSON.
+            // If a setting is repeated, the last value wins, as in any HCL or JSON object.
             let scope = self.scoped(Scope::All);
             self.found.retain(|rule| rule.resource != global || rule.scope != scope);
             if access.text.is_empty() {
@@ -378,8 +358,8 @@ impl Rules {
         }
         let Some(named) = find(name, &Resource::NAMED) else {
             let why = match resource.text.as_str() {
-                "partition" | "partition_prefix" => "there is one partition here, `default`".into(),
-                _ => format!("known are {}", known_resources()),
+                "partition" | "partition_prefix" => "carrack has only one partition, `default`".into(),
+                _ => format!("the known resource types are {}", known_resources()),
             };
             self.ignore(key, &why);
             return Ok(());
@@ -393,7 +373,7 @@ impl Rules {
         }
     }
 
-    /// `namespace "team-a" { ... }`, and the maps and lists of such blocks that JSON has.
+    /// Parses `namespace "team-a" { ... }`, and the equivalent maps and lists of blocks in JSON.
     fn take_namespaces(
         &mut self,
         key: &Text,
@@ -402,8 +382,7 @@ impl Rules {
         value: &Value,
     ) -> Result<(), RulesError> {
         if self.within.is_some() {
-            let why = "cannot be here: the rules of a policy hold in its own namespace alone, and no namespace is in another; write \
-                       such rules as a policy of `default`";
+            let why = "is not allowed here: namespaces cannot be nested, and a policy in a namespace applies only to that namespace; put these rules in a policy in `default`";
             return Err(RulesError::NotInNamespace { line: key.line, resource: key.text.clone(), why });
         }
         match (names, value) {
@@ -422,7 +401,8 @@ impl Rules {
         }
     }
 
-    /// The `policy` of a namespace is the right to change the namespace itself.
+    /// Parses one item of a `namespace` block. The block's `policy` setting grants access to the namespace object
+    /// itself.
     fn take_in_namespace(&mut self, item: &Item) -> Result<(), RulesError> {
         let ([key], Value::Text(access)) = (item.keys.as_slice(), &item.value) else { return self.take(item) };
         if !key.text.eq_ignore_ascii_case("policy") || access.text.is_empty() {
@@ -441,7 +421,7 @@ impl Rules {
         if self.within.is_none() || !OF_OPERATORS.contains(&resource) {
             return Ok(());
         }
-        let why = "is a right of operators, which no namespace gives away; write the rule outside of `namespace`, in a policy of `default`";
+        let why = "is an operator permission, which cannot be granted in a namespace; put the rule in a policy in `default`, outside any `namespace` block";
         Err(RulesError::NotInNamespace { line: key.line, resource: key.text.clone(), why })
     }
 
@@ -452,7 +432,7 @@ impl Rules {
         }
     }
 
-    /// `service = { "web" = { ... } }`, or a list of such maps, as JSON writes it.
+    /// Parses the JSON form `service = { "web" = { ... } }`, or a list of such maps.
     fn take_map(&mut self, kind: &Named<'_>, value: &Value) -> Result<(), RulesError> {
         match value {
             Value::Text(_) | Value::Word(_) => Err(form(kind.key, NAMED_FORM)),
@@ -490,7 +470,7 @@ impl Rules {
             let ([_], Value::Text(access)) = (item.keys.as_slice(), &item.value) else {
                 return Err(form(kind.key, NAMED_FORM));
             };
-            // Of two settings of one name the last one holds.
+            // If a setting is repeated, the last value wins.
             *slot = match access.text.as_str() {
                 "" => None,
                 _ => Some(Access::read(access, kind.resource == Resource::Key)?),
@@ -505,14 +485,13 @@ impl Rules {
             return Err(RulesError::SpaceInName { line, resource, name: name.to_owned() });
         }
         if self.within.is_some() && kind.resource == Resource::Node && policy == Access::Write {
-            let why = "cannot be written in a namespace: nodes belong to the whole datacenter; write the rule outside of `namespace`, in a \
-                       policy of `default`";
+            let why = "cannot have write access in a namespace, because nodes are datacenter-wide; put the rule in a policy in `default`, outside any `namespace` block";
             let (line, resource) = (kind.key.line, kind.key.text.clone());
             return Err(RulesError::NotInNamespace { line, resource, why });
         }
         self.add(kind.resource, (kind.scope)(name.to_owned()), policy)?;
         let Some(resource) = kind.resource.intentions() else { return Ok(()) };
-        // Consul's default: who may see a service may see its intentions, and no more.
+        // As in Consul, any access to a service implies read-only access to its intentions by default.
         let default = if policy == Access::Deny { Access::Deny } else { Access::Read };
         self.add(resource, (kind.scope)(name.to_owned()), intentions.unwrap_or(default))
     }

@@ -1,4 +1,4 @@
-//! The tokens, policies and roles of a datacenter, and the questions that decisions ask of them.
+//! Indexed storage for the ACL tokens, policies and roles of a datacenter.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -12,7 +12,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// How many tokens expire in one entry at most: a herd that ends at once must not stall the log.
+/// Maximum number of expired tokens that one log entry removes, so that a mass expiry cannot stall the Raft log.
 const EXPIRED_PER_ENTRY_MAX: usize = 4096;
 
 /// Tokens, policies and roles. Cloning is cheap: the maps are persistent.
@@ -21,15 +21,15 @@ pub struct Acl {
     tokens: OrdMap<AccessorId, Arc<Token>>,
     by_secret: OrdMap<Digest, AccessorId>,
     by_end: OrdSet<(Timestamp, AccessorId)>,
-    /// The tokens of logins, by their auth method.
+    /// Tokens that were created by a login, indexed by auth method.
     logins: OrdMap<Name, OrdSet<AccessorId>>,
-    /// The tokens that have roles, by each of them; a namespace is one.
+    /// Tokens indexed by each of their roles. A namespace counts as a role.
     by_role: OrdSet<(RoleId, AccessorId)>,
     policies: OrdMap<PolicyId, Arc<Policy>>,
     by_name: OrdMap<String, PolicyId>,
     roles: OrdMap<RoleId, Arc<Role>>,
     roles_by_name: OrdMap<String, RoleId>,
-    /// Of these, the namespaces.
+    /// The roles that represent namespaces, by name.
     namespaces: OrdMap<String, RoleId>,
     pub(crate) bootstrapped: Revision,
 }
@@ -78,7 +78,7 @@ impl Acl {
 
     pub(crate) fn delete_policy(&mut self, id: PolicyId) -> Option<Arc<Policy>> {
         let policy = self.policies.remove(&id)?;
-        // Two policies that changed names may have been written one after the other.
+        // If two policies were renamed in sequence, the name may already belong to the other policy.
         if self.by_name.get(&policy.name) == Some(&id) {
             self.by_name.remove(&policy.name);
         }
@@ -96,7 +96,7 @@ impl Acl {
 
     pub(crate) fn delete_role(&mut self, id: RoleId) -> Option<Arc<Role>> {
         let role = self.roles.remove(&id)?;
-        // Two roles that changed names may have been written one after the other.
+        // If two roles were renamed in sequence, the name may already belong to the other role.
         if self.roles_by_name.get(&role.name) == Some(&id) {
             self.roles_by_name.remove(&role.name);
             self.namespaces.remove(&role.name);
@@ -104,7 +104,7 @@ impl Acl {
         Some(role)
     }
 
-    /// Forgets the tokens that ended; answers which.
+    /// Removes expired tokens and returns their accessor IDs.
     pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<AccessorId> {
         let ended: Vec<_> = self.by_end.iter().take_while(|(end, _)| *end <= now).take(EXPIRED_PER_ENTRY_MAX).collect();
         let ended: Vec<AccessorId> = ended.into_iter().map(|(_, accessor)| *accessor).collect();
@@ -114,117 +114,112 @@ impl Acl {
         ended
     }
 
-    /// The token with this secret, unless it has ended.
+    /// Returns the token with this secret digest, unless it has expired.
     pub fn token_of_secret(&self, secret: &Digest, now: Timestamp) -> Option<&Arc<Token>> {
         self.token(*self.by_secret.get(secret)?, now)
     }
 
-    /// The token, unless it has ended.
+    /// Returns the token with this accessor ID, unless it has expired.
     pub fn token(&self, accessor: AccessorId, now: Timestamp) -> Option<&Arc<Token>> {
         self.tokens.get(&accessor).filter(|token| token.expires_at.is_none_or(|end| end > now))
     }
 
-    /// The tokens of the logins by an auth method.
+    /// Returns the accessor IDs of the tokens that were created by logins with `method`.
     pub fn logins_of(&self, method: &Name) -> Vec<AccessorId> {
         self.logins.get(method).into_iter().flatten().copied().collect()
     }
 
-    /// How many they are.
+    /// Returns the number of tokens that were created by logins with `method`.
     pub fn count_of_logins(&self, method: &Name) -> usize {
         self.logins.get(method).map_or(0, OrdSet::len)
     }
 
-    /// Whether some token has this secret, ended or not.
+    /// Returns the accessor ID of the token with this secret digest, even if the token has expired.
     pub fn is_secret_taken(&self, secret: &Digest) -> Option<AccessorId> {
         self.by_secret.get(secret).copied()
     }
 
-    /// Every token, by accessor id.
+    /// Returns all tokens, ordered by accessor ID.
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.tokens.values()
     }
 
-    /// The tokens that have a role, by accessor id: those of a namespace have the one that it is.
+    /// Returns the tokens that have `role`, ordered by accessor ID. For a role that represents a namespace, these are
+    /// the tokens in that namespace.
     pub fn tokens_of_role(&self, role: RoleId) -> impl Iterator<Item = &Arc<Token>> {
         let of_role = self.by_role.range((role, AccessorId(Uuid::nil()))..=(role, AccessorId(Uuid::max())));
         of_role.filter_map(|(_, accessor)| self.tokens.get(accessor))
     }
 
-    /// Every token after one, by accessor id.
+    /// Returns the tokens whose accessor IDs sort after `accessor`, in order.
     pub fn tokens_after(&self, accessor: Option<AccessorId>) -> impl Iterator<Item = &Arc<Token>> {
         let start = accessor.map_or(Bound::Unbounded, Bound::Excluded);
         self.tokens.range((start, Bound::Unbounded)).map(|(_, token)| token)
     }
 
-    /// How many tokens there are.
     pub fn token_count(&self) -> usize {
         self.tokens.len()
     }
 
-    /// One policy.
     pub fn policy(&self, id: PolicyId) -> Option<&Arc<Policy>> {
         self.policies.get(&id)
     }
 
-    /// The policy of this name.
     pub fn policy_of_name(&self, name: &str) -> Option<&Arc<Policy>> {
         self.policy(*self.by_name.get(name)?)
     }
 
-    /// Every policy, by id.
+    /// Returns all policies, ordered by ID.
     pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.policies.values()
     }
 
-    /// Every policy after one, by id.
+    /// Returns the policies whose IDs sort after `id`, in order.
     pub fn policies_after(&self, id: Option<PolicyId>) -> impl Iterator<Item = &Arc<Policy>> {
         let start = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.policies.range((start, Bound::Unbounded)).map(|(_, policy)| policy)
     }
 
-    /// How many policies there are.
     pub fn policy_count(&self) -> usize {
         self.policies.len()
     }
 
-    /// One role.
     pub fn role(&self, id: RoleId) -> Option<&Arc<Role>> {
         self.roles.get(&id)
     }
 
-    /// The role of this name.
     pub fn role_of_name(&self, name: &str) -> Option<&Arc<Role>> {
         self.role(*self.roles_by_name.get(name)?)
     }
 
-    /// Every role, by id.
+    /// Returns all roles, ordered by ID.
     pub fn roles(&self) -> impl Iterator<Item = &Arc<Role>> {
         self.roles.values()
     }
 
-    /// Every role that is a namespace, by name.
+    /// Returns the roles that represent namespaces, ordered by name.
     pub fn namespaces(&self) -> impl Iterator<Item = &Arc<Role>> {
         self.namespaces.values().filter_map(|id| self.role(*id))
     }
 
-    /// The policies and roles of a namespace other than `default`, itself among the roles.
+    /// Returns the policies and roles in a namespace other than `default`. The roles include the namespace's own
+    /// record.
     pub fn of_namespace(&self, namespace: &str) -> (Vec<PolicyId>, Vec<RoleId>) {
         let prefix = record_name(namespace);
         (below(&self.by_name, &prefix), below(&self.roles_by_name, &prefix))
     }
 
-    /// Every role after one, by id.
+    /// Returns the roles whose IDs sort after `id`, in order.
     pub fn roles_after(&self, id: Option<RoleId>) -> impl Iterator<Item = &Arc<Role>> {
         let start = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.roles.range((start, Bound::Unbounded)).map(|(_, role)| role)
     }
 
-    /// How many roles there are.
     pub fn role_count(&self) -> usize {
         self.roles.len()
     }
 
-    /// The entry that made the first management token; zero: none did.
+    /// Returns the revision at which the ACL system was bootstrapped, or zero if it has not been.
     pub const fn bootstrapped(&self) -> Revision {
         self.bootstrapped
     }

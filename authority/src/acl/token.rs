@@ -1,4 +1,4 @@
-//! Tokens. A token's secret is known only as a digest: whoever holds the state cannot use it.
+//! ACL tokens. Only a digest of each secret is stored, so a copy of the state does not reveal a usable token.
 
 use std::fmt;
 
@@ -13,20 +13,21 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most tokens of a datacenter.
+/// Maximum number of tokens in a datacenter.
 pub const TOKENS_MAX: usize = 1_000_000;
-/// The most policies, roles, service identities and node identities of one token, each; and the most datacenters of a link.
+/// Maximum length of each of a token's lists of policies, roles, service identities and node identities. It also limits
+/// the list of datacenters of a policy or service identity.
 pub const TOKEN_LINKS_MAX: usize = 128;
 
-/// The public id of a token.
+/// The public ID of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AccessorId(pub Uuid);
 
 impl AccessorId {
-    /// The anonymous token, which requests without a token have (Consul's id).
+    /// The anonymous token, which applies to requests without a token. The ID is the same as in Consul.
     pub const ANONYMOUS: Self = Self(Uuid::from_u128(2));
 
-    /// Whether the id is in the range that Consul reserves.
+    /// Returns whether the ID is in the range that Consul reserves.
     pub const fn is_reserved(self) -> bool {
         self.0.as_u128() < 256
     }
@@ -38,22 +39,23 @@ impl fmt::Display for AccessorId {
     }
 }
 
-/// The digest by which a token secret is stored and looked up: SHA-256 of a domain tag and the secret's 16 bytes.
+/// Returns the digest under which a token secret is stored: the SHA-256 of a domain separation tag and the secret's 16
+/// bytes.
 pub fn secret_digest(secret: &Uuid) -> Digest {
     tagged_digest(b"carrack token secret v1\0", secret.as_bytes())
 }
 
-/// The digest by which a join token's secret is stored and looked up.
+/// Returns the digest under which a join token's secret is stored.
 pub fn join_secret_digest(secret: &[u8]) -> Digest {
     tagged_digest(b"carrack join token secret v1\0", secret)
 }
 
-/// The digest by which a federation token's secret is stored and looked up.
+/// Returns the digest under which a federation token's secret is stored.
 pub fn federation_secret_digest(secret: &[u8]) -> Digest {
     tagged_digest(b"carrack federation token secret v1\0", secret)
 }
 
-/// The digest by which an agent token's secret is stored and looked up.
+/// Returns the digest under which an agent token's secret is stored.
 pub fn agent_secret_digest(secret: &[u8]) -> Digest {
     tagged_digest(b"carrack agent token secret v1\0", secret)
 }
@@ -62,26 +64,22 @@ fn tagged_digest(tag: &[u8], secret: &[u8]) -> Digest {
     Digest(Sha256::new().chain_update(tag).chain_update(secret).finalize().into())
 }
 
-/// A service that a token may be, in some or all datacenters.
+/// A service that a token may act as, in some or all datacenters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServiceIdentity {
-    /// The service.
     #[serde(deserialize_with = "service_name")]
     pub service: Name,
-    /// The datacenters where it holds; empty: all.
+    /// The datacenters in which the identity is valid. An empty list means all datacenters.
     pub datacenters: Vec<Name>,
 }
 
-/// A node that a token may be, in one datacenter.
+/// A node that a token may act as, in one datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeIdentity {
-    /// The node.
     pub node: Name,
-    /// The datacenter where it holds.
     pub datacenter: Name,
 }
 
-/// The id of a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RoleId(pub Uuid);
 
@@ -91,41 +89,36 @@ impl fmt::Display for RoleId {
     }
 }
 
-/// A token.
+/// An ACL token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// Its public id.
     pub accessor: AccessorId,
-    /// The digest of its secret.
+    /// The digest of the token's secret.
     pub secret: Digest,
-    /// What it is for.
     pub description: String,
-    /// Its policies.
     pub policies: Vec<PolicyId>,
-    /// The services it may be.
+    /// The services that the token may act as.
     pub service_identities: Vec<ServiceIdentity>,
-    /// The nodes it may be.
+    /// The nodes that the token may act as.
     pub node_identities: Vec<NodeIdentity>,
-    /// Its roles, and its [namespace](super::namespace) if that is another than `default`. No role exists at feature level 1: a token that
-    /// names one is refused.
+    /// The token's roles, including its [namespace](super::namespace) unless that is `default`. Feature level 1 has no
+    /// roles and rejects a token that names one.
     pub roles: Vec<RoleId>,
-    /// The auth method whose login made it. None exists at feature level 1: a token that names one is refused.
+    /// The auth method whose login created the token. Feature level 1 has no auth methods and rejects a token that
+    /// names one.
     pub auth_method: Option<Name>,
-    /// Whether it holds in this datacenter alone.
+    /// Whether the token is valid only in this datacenter.
     pub is_local: bool,
-    /// When it ends, if it does.
     pub expires_at: Option<Timestamp>,
-    /// When it was made: set by apply.
+    /// Set by the state machine.
     pub created_at: Timestamp,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
 impl Token {
-    /// The token that every request without one has, until an operator gives it policies: it may do nothing. Its secret is the nil UUID,
-    /// which nobody can show.
+    /// Returns the initial anonymous token, which applies to requests without a token. It has no permissions until an
+    /// operator attaches policies. Its secret is the nil UUID, which clients cannot present.
     pub fn anonymous() -> Self {
         Self {
             accessor: AccessorId::ANONYMOUS,
@@ -144,7 +137,7 @@ impl Token {
         }
     }
 
-    /// Whether it is the anonymous one, in the only form that this may have.
+    /// Returns whether this is the anonymous token with its required accessor ID, secret, locality and expiry.
     pub fn is_anonymous(&self) -> bool {
         let anonymous = Self::anonymous();
         let form = |token: &Self| (token.accessor, token.secret, token.is_local, token.expires_at);

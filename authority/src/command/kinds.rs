@@ -1,4 +1,4 @@
-//! What is known of a command by its kind: who may propose it, whether it may be proposed again, which leaf it records.
+//! Classifies commands: which can be forwarded to the leader, which are safe to retry, and which record a leaf.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::Command;
 use crate::{issuance::Issuance, x509::dns_name::DnsName};
 
 impl Command {
-    /// The leaf that it records, with its DNS names.
+    /// Returns the leaf that this command records, with its DNS names.
     pub const fn leaf(&self) -> Option<(&Issuance, &BTreeSet<DnsName>)> {
         const NONE: &BTreeSet<DnsName> = &BTreeSet::new();
         match self {
@@ -16,7 +16,8 @@ impl Command {
         }
     }
 
-    /// Whether a server may propose it through another one. The rest is the leader's own.
+    /// Returns whether a follower may forward this command to the leader. Only the leader itself may propose the other
+    /// commands.
     pub const fn is_forwardable(&self) -> bool {
         match self {
             Self::RaiseFeatureLevel { .. }
@@ -102,7 +103,7 @@ impl Command {
         }
     }
 
-    /// Whether proposing it again after an unknown outcome cannot do anything twice.
+    /// Returns whether the command is idempotent, and can therefore be retried after an unknown outcome.
     pub const fn retry_is_safe(&self) -> bool {
         matches!(
             self,

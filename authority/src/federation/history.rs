@@ -1,5 +1,5 @@
-//! Which records of a table changed last, so that whoever follows it goes on from where it was. Its size is bounded: whoever was
-//! away for longer than it reaches reads the whole table once.
+//! A bounded history of the recently changed records in a table, from which a secondary resumes replication. A
+//! secondary that has fallen behind the history does a full sync instead.
 
 use std::ops::Bound;
 
@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::{id::Revision, parameters::Parameters};
 
-/// The last changes of one table, each record once.
+/// The recent changes to one table. Only the latest change to each record is kept.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     by_revision: OrdSet<(Revision, Uuid)>,
@@ -17,7 +17,7 @@ pub struct History {
 }
 
 impl History {
-    /// A record was made, changed or deleted.
+    /// Records that the record with `key` was created, updated or deleted.
     pub(crate) fn note(&mut self, revision: Revision, key: Uuid) {
         if let Some(former) = self.latest.insert(key, revision) {
             self.by_revision.remove(&(former, key));
@@ -32,25 +32,26 @@ impl History {
         }
     }
 
-    /// The changes after those of a revision up to a key (`None`: all of that revision), in their order; `None` if some of them
-    /// are forgotten.
+    /// Returns the changes after the position (`revision`, `after`), in order. If `after` is `None`, all changes of
+    /// `revision` are skipped. Returns `None` if some of the changes have been evicted.
     pub fn since(
         &self,
         revision: Revision,
         after: Option<Uuid>,
     ) -> Option<impl Iterator<Item = (Revision, Uuid)> + '_> {
         let start = Bound::Excluded((revision, after.unwrap_or(Uuid::max())));
-        // Of the last forgotten revision some changes may be left: enough only for who has all of it.
+        // The last evicted revision may be only partly evicted, so a reader can resume there only if it has all of that
+        // revision.
         let is_here = self.forgotten < revision || (self.forgotten == revision && after.is_none());
         is_here.then(|| self.by_revision.range((start, Bound::Unbounded)).copied())
     }
 
-    /// The revision of the last change; zero: there was none that is remembered.
+    /// Returns the revision of the latest change, or zero if none is known.
     pub fn last(&self) -> Revision {
         self.by_revision.get_max().map_or(self.forgotten, |(revision, _)| *revision)
     }
 
-    /// The last revision of which a change is forgotten.
+    /// Returns the latest revision from which a change has been evicted.
     pub const fn forgotten(&self) -> Revision {
         self.forgotten
     }
@@ -59,12 +60,12 @@ impl History {
         self.forgotten = forgotten;
     }
 
-    /// Every remembered change, in their order.
+    /// Returns all retained changes, in order.
     pub fn entries(&self) -> impl Iterator<Item = (Revision, Uuid)> + '_ {
         self.by_revision.iter().copied()
     }
 
-    /// Whether a record's last change is remembered.
+    /// Returns whether the history retains a change to the record with `key`.
     pub(crate) fn contains(&self, key: Uuid) -> bool {
         self.latest.contains_key(&key)
     }

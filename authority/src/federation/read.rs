@@ -1,4 +1,5 @@
-//! What follows next in a table, for someone who has followed it up to a cursor. Pure: the same state and cursor give the same answer.
+//! Computes the next replication update for a table from a secondary's cursor. The computation is pure: the same state
+//! and cursor always give the same update.
 
 use std::{iter::Peekable, ops::Bound};
 
@@ -20,28 +21,28 @@ use crate::{
     trust::{FederatedBundle, JwtKey},
 };
 
-/// A change has about this many bytes and one record more: it is one value in the follower's log.
+/// Soft size limit of an update, which may be exceeded by one record. Each update is stored as one value in the
+/// secondary's Raft log.
 const BYTES_MAX: usize = 128 * 1024;
-/// What one entry changed is not parted while a table is read: this much of it, and a change as above before it, are one value in the
-/// follower's log. An entry that changed more lets the reading begin again.
+/// Size limit for the changes of one log entry, which are never split during a full sync. These changes, plus up to
+/// [`BYTES_MAX`] before them, must fit in one value in the secondary's Raft log. A larger entry restarts the full sync.
 const ENTRY_BYTES_MAX: usize = 256 * 1024;
 
 fn records_max() -> usize {
     Parameters::current().records_per_change
 }
 
-/// What follows a cursor.
+/// The next replication update after a cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Next {
-    /// What changed.
     pub change: Change,
-    /// Where the follower is then.
+    /// The secondary's cursor after the update.
     pub to: Cursor,
-    /// Whether that is all: nothing else of this state is missing then.
+    /// Whether this update brings the secondary up to date with the current state.
     pub is_all: bool,
 }
 
-/// The tables of the state in which a change may be one of this table.
+/// Returns the watch keys whose changes can affect a replicated table.
 pub const fn table_keys(table: Table) -> &'static [WatchKey] {
     match table {
         Table::Ca => &[WatchKey::Roots(Ca::Mesh), WatchKey::CaConfig, WatchKey::Cluster],
@@ -54,7 +55,7 @@ pub const fn table_keys(table: Table) -> &'static [WatchKey] {
     }
 }
 
-/// What follows `from` in a table of this state; `None` if nothing does.
+/// Returns the update that follows the cursor `from` in `table`, or `None` if the cursor is up to date.
 pub fn next(state: &State, table: Table, from: &Cursor) -> Option<Next> {
     let cluster = state.cluster()?;
     match table {
@@ -85,7 +86,7 @@ pub fn next(state: &State, table: Table, from: &Cursor) -> Option<Next> {
     }
 }
 
-/// A table that is sent as a whole whenever something in it has changed.
+/// Builds the update for a table that is sent whole after every change.
 fn whole(state: &State, table: Table, from: &Cursor, change: impl FnOnce() -> Change) -> Option<Next> {
     let revision = table_keys(table).iter().map(|key| state.modified(key)).max()?;
     let to = Cursor { revision, reading: None, after: None };
@@ -98,7 +99,7 @@ fn without_key(root: &Root) -> Root {
     root
 }
 
-/// A table that is sent record by record.
+/// A record of a table that is replicated incrementally.
 trait Record: Clone {
     fn history(state: &State) -> &History;
     fn find(state: &State, key: Uuid) -> Option<Self>;
@@ -111,17 +112,17 @@ fn records<R: Record>(state: &State, from: &Cursor) -> Option<Next> {
     let history = R::history(state);
     let now = Revision(state.index());
     let Some(began) = from.reading else {
-        // Whoever has nothing reads the whole: its beginning may not be in the history.
+        // A new secondary needs a full sync, because the history may not reach back to the first change.
         let is_new = from.revision.0 == 0;
         return match history.since(from.revision, from.after).filter(|_| !is_new) {
             None => Some(page::<R>(state, Cursor { reading: Some(now), after: None, ..*from })),
             Some(changes) => single::<R>(state, from, changes),
         };
     };
-    // More has changed during the reading than is remembered, or at once than can be sent: it begins again.
+    // Restart the full sync if the history overflowed during it, or if one entry changed too much to send at once.
     let again = || Some(page::<R>(state, Cursor { reading: Some(now), after: None, ..*from }));
     let Some(changes) = history.since(began, None) else { return again() };
-    // What has changed in the part that was read already does not wait for the end of the reading.
+    // Send changes to already synced records right away instead of waiting for the full sync to finish.
     let mut behind = changes.filter(|(_, key)| from.after.is_some_and(|after| *key <= after)).peekable();
     if behind.peek().is_some() {
         return meanwhile::<R>(state, from, behind).or_else(again);
@@ -129,12 +130,13 @@ fn records<R: Record>(state: &State, from: &Cursor) -> Option<Next> {
     Some(page::<R>(state, Cursor { reading: Some(now), ..*from }))
 }
 
-/// The next part of the whole table. What has changed up to `from.reading` is in the parts before it, or is read with the rest.
+/// Builds the next page of a full sync. Every change up to `from.reading` is either in the earlier pages or will be in
+/// the remaining ones.
 fn page<R: Record>(state: &State, from: Cursor) -> Next {
     let (mut put, mut bytes, mut upto) = (Vec::new(), 0, None);
     for (key, record) in R::after(state, from.after) {
         if put.len() >= records_max() || bytes >= BYTES_MAX {
-            // There is more: this part ends with the last record that is in it.
+            // More records remain, so this page's range ends at its last record.
             let page = Page { after: from.after, upto };
             let to = Cursor { after: upto, ..from };
             return Next { change: R::change(Some(page), put, Vec::new()), to, is_all: false };
@@ -148,7 +150,7 @@ fn page<R: Record>(state: &State, from: Cursor) -> Next {
     Next { change: R::change(Some(page), put, Vec::new()), to, is_all: true }
 }
 
-/// Single changes as they are sent.
+/// A batch of incremental changes that is being assembled.
 struct Sent<R> {
     put: Vec<R>,
     deleted: Vec<Uuid>,
@@ -188,7 +190,7 @@ impl<R: Record> Sent<R> {
     }
 }
 
-/// The next single changes.
+/// Builds the next batch of incremental changes.
 fn single<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Item = (Revision, Uuid)>) -> Option<Next> {
     let mut sent = Sent::<R>::new();
     let mut to = *from;
@@ -199,14 +201,14 @@ fn single<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Item =
         to = Cursor { revision, reading: None, after: Some(key) };
         sent.take(state, key);
     }
-    // Nothing of that revision is left out.
+    // All changes of the last revision are included.
     to.after = None;
     let is_new = !sent.put.is_empty() || !sent.deleted.is_empty();
     is_new.then(|| Next { change: sent.into_change(), to, is_all: true })
 }
 
-/// Changes in the part of a table that was read already, while the rest is read: always of whole revisions, each of which came from one
-/// entry. `None`: the first of them has too many.
+/// Builds a batch of changes to records that a running full sync has already sent. The batch contains only whole
+/// revisions, each from one log entry. Returns `None` if the first revision is too large.
 fn meanwhile<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Item = (Revision, Uuid)>) -> Option<Next> {
     let (mut sent, mut last, mut changes) = (Sent::<R>::new(), None, changes.peekable());
     let next = |sent: Sent<R>, reading: Revision| {
@@ -215,7 +217,7 @@ fn meanwhile<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Ite
     };
     while let Some((revision, _)) = changes.peek().copied() {
         let entry = if sent.is_full() { None } else { of_entry(state, revision, &mut changes) };
-        // What does not fit any more comes next; what never fits, with the whole.
+        // Changes that do not fit go in the next batch. A revision that can never fit restarts the full sync.
         let Some(entry) = entry else { return last.map(|last| next(sent, last)) };
         sent.append(entry);
         last = Some(revision);
@@ -223,7 +225,7 @@ fn meanwhile<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Ite
     Some(next(sent, Revision(state.index())))
 }
 
-/// The changes of one revision; `None` if they are more than can be sent at once.
+/// Collects the changes of one revision. Returns `None` if they are too large for one update.
 fn of_entry<R: Record>(
     state: &State,
     revision: Revision,
@@ -239,9 +241,9 @@ fn of_entry<R: Record>(
     Some(sent)
 }
 
-/// What a record has beside its texts: ids, times, lengths.
+/// Estimated size of a record's fixed fields: IDs, timestamps and lengths.
 const FIXED_BYTES: usize = 128;
-/// What stands before each text and id: its length.
+/// Size of the length prefix of each string and ID.
 const LENGTH_BYTES: usize = 8;
 const UUID_BYTES: usize = 16 + LENGTH_BYTES;
 
@@ -249,7 +251,8 @@ fn names(all: &[Name]) -> usize {
     all.iter().map(|name| LENGTH_BYTES + name.as_str().len()).sum()
 }
 
-/// All of them are one table, in the order of their ids: a role's links are to policies, and no id is of two.
+/// A record of the policies table. All variants share one key space, ordered by ID. They are replicated together
+/// because roles link to policies.
 #[derive(Clone)]
 enum PolicyRecord {
     Policy(Policy),
@@ -290,7 +293,7 @@ impl Record for PolicyRecord {
     fn bytes(&self) -> usize {
         match self {
             Self::Policy(policy) => {
-                // A rule's name is part of the text.
+                // The source counts twice, because the parsed rules repeat the names in it.
                 let texts = 2 * policy.source.len() + policy.name.len() + policy.description.len();
                 FIXED_BYTES + texts + 16 * policy.rules.len() + names(&policy.datacenters)
             }
@@ -326,7 +329,7 @@ impl Record for PolicyRecord {
             }
         }
         let (put, deleted) = (policies, deleted.into_iter().map(PolicyId).collect());
-        // The form that every release reads.
+        // Prefer the form that every release can read.
         if roles.is_empty() && names.is_empty() && keys.is_empty() && bundles.is_empty() {
             Change::Policies { page, put, deleted }
         } else {
@@ -335,7 +338,7 @@ impl Record for PolicyRecord {
     }
 }
 
-/// Two lists that are each in the order of their keys, as one.
+/// Merges two iterators that are each sorted by key.
 fn in_order<T>(
     one: impl Iterator<Item = (Uuid, T)>,
     other: impl Iterator<Item = (Uuid, T)>,
@@ -358,7 +361,7 @@ fn identities(services: &[ServiceIdentity], nodes: &[NodeIdentity]) -> usize {
     services.sum::<usize>() + nodes.sum::<usize>()
 }
 
-/// Whether a token is any business of other datacenters.
+/// Returns whether a token is replicated to other datacenters.
 fn is_told(token: &Token) -> bool {
     !token.is_local
 }
@@ -429,7 +432,8 @@ impl Record for Revocation {
         FIXED_BYTES + self.reason.len()
     }
 
-    /// One that has ended is noted as changed and not there any more: nobody need hear of it.
+    /// Ignores deletions. A revocation disappears only when it expires, and secondaries do not need to be notified of
+    /// that.
     fn change(page: Option<Page>, put: Vec<Self>, _deleted: Vec<Uuid>) -> Change {
         Change::Revocations { page, put }
     }

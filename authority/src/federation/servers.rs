@@ -1,4 +1,5 @@
-//! Which servers another datacenter has, as far as it has told: enough to refuse a removed one for ever, in the room of a few numbers.
+//! A compact record of the servers that another datacenter has reported. A few numbers are enough to reject every
+//! removed server permanently.
 
 use std::collections::BTreeSet;
 
@@ -9,48 +10,49 @@ use crate::{
     member::{FIRST_NODE_MAX, MEMBERS_MAX},
 };
 
-/// The servers of another datacenter. Ids are given in ascending order and never again, so that these few numbers say of every id
-/// that was given whether its server was removed. A higher id is that of a server that joined since.
+/// The servers of another datacenter. Node IDs are assigned in ascending order and never reused, so an ID below `next`
+/// that is not in `present` belongs to a removed server. A higher ID belongs to a server that joined after the report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownServers {
-    /// The ids of those that it has, in ascending order.
+    /// The IDs of the current servers, in ascending order.
     pub present: Vec<NodeId>,
-    /// The id that its next server gets.
+    /// The ID that the datacenter will assign to its next server.
     pub next: NodeId,
 }
 
 impl KnownServers {
-    /// Whether the server was removed there.
+    /// Returns whether the datacenter has removed the server.
     pub fn is_removed(&self, node: NodeId) -> bool {
         node < self.next && !self.present.contains(&node)
     }
 
-    /// What is known when this is heard as well. Who was removed once stays so, in whichever order the two were said.
+    /// Merges another report into this one. A removed server stays removed, regardless of the order of the two reports.
     pub fn with(&self, heard: &Self) -> Self {
         let all: BTreeSet<NodeId> = self.present.iter().chain(&heard.present).copied().collect();
         let present = all.into_iter().filter(|node| !self.is_removed(*node) && !heard.is_removed(*node));
         Self { present: present.collect(), next: self.next.max(heard.next) }
     }
 
-    /// Why no datacenter can have these servers, if so.
+    /// Returns the reason why this server list is invalid, or `None` if it is valid.
     pub(crate) fn fault(&self) -> Option<String> {
         let count = self.present.len();
         if count > MEMBERS_MAX {
             return Some(format!("there are {count} servers, at most {MEMBERS_MAX} are allowed"));
         }
         if !self.present.is_sorted_by(|one, next| one < next) {
-            return Some("their ids are not in ascending order".into());
+            return Some("the server IDs are not in ascending order".into());
         }
         let last = self.present.last().copied().unwrap_or_default();
         let next = self.next;
-        (last >= next || next.0 > NEXT_MAX).then(|| format!("the next id {next} is not above {last}, or is no id"))
+        (last >= next || next.0 > NEXT_MAX).then(|| format!("the next server ID {next} is not above {last}, or is out of range"))
     }
 }
 
-/// How many servers may have joined another datacenter between two of its announcements: it tells each change, and after a year behind a
-/// broken WAN this is still more than any has replaced. A wrong number, once believed, would refuse every server to come as removed.
+/// Maximum number of servers that may join another datacenter between two of its reports. A datacenter reports every
+/// change, and even a year-long WAN outage would not reach this limit. Without it, one bogus `next` would mark all
+/// future servers as removed.
 pub const SERVERS_AT_ONCE_MAX: u64 = 4_096;
-/// The highest next id: no datacenter gets there by counting from its first.
+/// Maximum value of `next`. No datacenter can reach it by counting up from its first node ID.
 const NEXT_MAX: u64 = 2 * FIRST_NODE_MAX;
 
 #[cfg(test)]

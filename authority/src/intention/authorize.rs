@@ -1,5 +1,5 @@
-//! Whether a connection may be: the answer of Consul's `authorize`, with the checks that it leaves out. One pure function, for servers
-//! and agents alike.
+//! Authorizes a connection like Consul's `authorize` endpoint, and adds the certificate checks that Consul omits.
+//! Servers and agents use the same pure function.
 
 use super::{ClientId, Decider, DefaultPolicy, Intention, Request, Source, decide};
 use crate::{
@@ -15,80 +15,80 @@ use crate::{
     },
 };
 
-/// A connection that asks to be.
+/// A connection to authorize.
 #[derive(Clone, Copy, Debug)]
 pub struct Connection<'a> {
-    /// The service that is reached.
+    /// The destination service.
     pub target: &'a Name,
-    /// The name in the client's certificate.
+    /// The identity in the client's certificate.
     pub client: &'a ClientId,
-    /// The serial of that certificate.
+    /// The serial number of the client's certificate.
     pub serial: Option<Serial>,
-    /// The certificate itself, if whoever asks has passed it on.
+    /// The client's certificate, if the caller supplied it.
     pub certificate: Option<&'a ShownCertificate>,
-    /// The request on it, if it is asked about one: intentions about requests deny without.
+    /// The HTTP request, if the caller supplied one. L7 intentions deny a connection that has no request.
     pub request: Option<&'a Request>,
 }
 
-/// A client's certificate, as whoever asks has passed it on.
+/// A client's certificate chain, as forwarded by the caller.
 #[derive(Clone, Debug)]
 pub struct ShownCertificate {
-    /// The certificate.
     pub der: Der,
-    /// What it says.
+    /// The parsed fields of the certificate.
     pub facts: CertificateFacts,
-    /// Those that the client has shown behind it.
+    /// The intermediate certificates that the client presented.
     pub above: Vec<Der>,
-    /// Whether the client is known to have presented nothing more. Otherwise an empty `above` may mean that the proxy omitted the chain.
+    /// Whether the client is known to have presented no further certificates. If not, an empty `above` may mean that
+    /// the proxy omitted the chain.
     pub is_whole_chain: bool,
 }
 
-/// What is known here.
+/// The local state that an authorization decision needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Known<'a> {
-    /// The name space of every identity.
+    /// The local trust domain.
     pub trust_domain: &'a TrustDomain,
-    /// What holds where no intention decides.
+    /// The policy that applies if no intention matches.
     pub default: DefaultPolicy,
-    /// The revocation of the certificate with that serial, if there is one.
+    /// The revocation for the client certificate's serial number, if there is one.
     pub revocation: Option<&'a Revocation>,
-    /// The revoked issuers whose roots are trusted.
+    /// The revoked issuers whose roots are still trusted.
     pub revoked_issuers: &'a RevokedIssuers,
-    /// The namespace of the client or of the target, if it is deleted.
+    /// The namespace of the client or the target, if that namespace has been deleted.
     pub deleted_namespace: Option<&'a str>,
-    /// The roots of the client's trust domain, to which a presented chain must lead. A foreign client without any is denied.
+    /// The roots of the client's trust domain, to which a presented chain must lead. A client from another trust domain
+    /// is denied if this is empty.
     pub roots: &'a [Der],
-    /// Issuers that are known here, for who shows a leaf alone.
+    /// Locally known issuers, used to complete the chain of a client that presents only its leaf.
     pub issuers: &'a [Der],
-    /// Now.
     pub now: Timestamp,
 }
 
-/// What an answer rests on.
+/// The basis of an authorization decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ground {
-    /// The client is of another trust domain, which is not federated or for which no intention names the client.
+    /// The client is from another trust domain that is not federated, or no intention names this foreign client.
     TrustDomain,
     /// The client's leaf is revoked.
     Revoked,
-    /// The client's leaf is of a revoked issuer, or nothing shows that it is not.
+    /// A revoked issuer signed the client's leaf, or that cannot be ruled out.
     RevokedIssuer,
-    /// The client's certificate is not what was said, or does not hold now.
+    /// The client's certificate does not match the claimed identity or serial number, or is not currently valid.
     Certificate,
-    /// The client's or the target's namespace is deleted.
+    /// The client's or the target's namespace has been deleted.
     Namespace,
-    /// The client is no service.
+    /// The client's identity is not a service.
     NoService,
-    /// An intention about connections.
+    /// An L4 (connection-level) intention matched.
     L4Intention,
-    /// An intention about requests.
+    /// An L7 (request-level) intention matched.
     L7Intention,
-    /// No intention is about both.
+    /// No intention matched, so the default policy applied.
     Default,
 }
 
 impl Ground {
-    /// A stable name.
+    /// Returns a stable, machine-readable name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::TrustDomain => "trust_domain",
@@ -104,18 +104,17 @@ impl Ground {
     }
 }
 
-/// The answer.
+/// The result of authorizing a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authorized {
-    /// Whether it may be.
     pub is_allowed: bool,
-    /// What that rests on.
     pub ground: Ground,
-    /// Why, in Consul's words where it has some.
+    /// A human-readable reason, in Consul's wording where Consul has one.
     pub reason: String,
 }
 
-/// Decides on a connection. `intentions`: at least those about both; their order does not matter.
+/// Decides whether a connection is allowed. `intentions` must include all intentions that match the client and the
+/// target, in any order.
 pub fn authorize<'a>(
     intentions: impl IntoIterator<Item = &'a Intention>,
     asked: &Connection<'_>,
@@ -137,14 +136,14 @@ pub fn authorize<'a>(
     Authorized { is_allowed: decision.is_allowed, ground, reason: decision.decider.to_string() }
 }
 
-/// Denies a client that is not one of our services and that no intention names.
+/// Denies a client that is not a local service and that no intention names.
 fn unnamed_client(client: &ClientId) -> Authorized {
     let (ground, reason) = match client {
         ClientId::Local(id) => (Ground::NoService, no_service(id)),
         ClientId::Foreign(id) => (
             Ground::TrustDomain,
             format!(
-                "the client's certificate is of the trust domain {}, and no intention has {id} as its source",
+                "the client's certificate is from trust domain {}, and no intention has {id} as its source",
                 id.trust_domain()
             ),
         ),
@@ -152,22 +151,21 @@ fn unnamed_client(client: &ClientId) -> Authorized {
     Authorized { is_allowed: false, ground, reason }
 }
 
-/// The reason for denying a client whose trust domain has no roots here.
+/// Returns the reason for denying a client whose trust domain has no trusted roots.
 pub fn not_federated(client: &SpiffeUri, ours: &TrustDomain) -> String {
     let theirs = client.trust_domain();
     format!(
-        "the client's certificate is of the trust domain {theirs}, this one is {ours}, and no root of {theirs} is trusted \
-         (`carrack bundle list`)"
+        "the client's certificate is from trust domain {theirs}, but the local trust domain is {ours}, and no root of {theirs} is trusted (see `carrack bundle list`)"
     )
 }
 
 fn no_service(client: &SpiffeId) -> String {
     let is_account = matches!(client.path, SpiffePath::Account { .. });
-    let more = if is_account { "; a service account reaches what an intention with its full id allows it" } else { "" };
-    format!("the client's certificate names no service: {client}{more}")
+    let more = if is_account { "; a service account can connect only if an intention with its full id allows it" } else { "" };
+    format!("the identity in the client's certificate is not a service: {client}{more}")
 }
 
-/// What speaks against the client, whatever the intentions say.
+/// Returns the reason to deny the client regardless of intentions, if there is one.
 fn refusal(asked: &Connection<'_>, known: &Known<'_>) -> Option<(Ground, String)> {
     if let ClientId::Foreign(id) = asked.client
         && known.roots.is_empty()
@@ -175,9 +173,9 @@ fn refusal(asked: &Connection<'_>, known: &Known<'_>) -> Option<(Ground, String)
         return Some((Ground::TrustDomain, not_federated(id, known.trust_domain)));
     }
     if let Some(namespace) = known.deleted_namespace {
-        return Some((Ground::Namespace, format!("the namespace `{namespace}` is deleted")));
+        return Some((Ground::Namespace, format!("the namespace `{namespace}` has been deleted")));
     }
-    // Serial numbers are unique only within our own trust domain.
+    // Serial numbers are unique only within the local trust domain.
     if let (Some(revocation), ClientId::Local(_)) = (known.revocation, asked.client) {
         let why = why(&revocation.reason);
         let reason = format!("the client's certificate {} is revoked{why}", revocation.serial);
@@ -185,7 +183,7 @@ fn refusal(asked: &Connection<'_>, known: &Known<'_>) -> Option<(Ground, String)
     }
     // This applies to foreign clients too: the key of a revoked issuer can sign a certificate with any name.
     let Some(shown) = asked.certificate else {
-        let how = "without ClientCert nothing shows that another one has issued the client's certificate";
+        let how = "without ClientCert, carrack cannot verify that a different issuer signed the client's certificate";
         return known.revoked_issuers.all().next().map(|first| (Ground::RevokedIssuer, refused(first, how)));
     };
     let wrong = wrong_certificate(asked, &shown.facts, known.now).map(|reason| (Ground::Certificate, reason));
@@ -200,11 +198,14 @@ fn refused(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, how: &str) -> S
     format!("the issuer {issuer} is revoked{}; {how}", why(reason))
 }
 
-/// What speaks against the chain that was shown, and against a leaf that was shown alone while issuers are revoked. What a certificate says
-/// of its issuer counts for nothing: who has a revoked issuer's key writes what he likes. The signatures count.
+/// Verifies the presented chain, and returns the reason if it is not acceptable. A leaf without a chain is verified
+/// only while some issuer is revoked.
+///
+/// Only signatures are trusted. The issuer fields of a certificate prove nothing, because an attacker with a revoked
+/// issuer's key can forge them.
 fn wrong_issuer(client: &ClientId, shown: &ShownCertificate, known: &Known<'_>) -> Option<(Ground, String)> {
     let first = known.revoked_issuers.all().next();
-    // A partner's root may sign leaves directly. Our own leaves always come with an issuer.
+    // A federated trust domain's root may sign leaves directly. Local leaves are always signed by an issuer.
     let is_verifiable = !shown.above.is_empty() || (shown.is_whole_chain && matches!(client, ClientId::Foreign(_)));
     if !is_verifiable && first.is_none() {
         return None;
@@ -219,15 +220,15 @@ fn wrong_issuer(client: &ClientId, shown: &ShownCertificate, known: &Known<'_>) 
     let all: Vec<&Der> = above().collect();
     let issuer = above().find_map(revoked).filter(|_| leads_to_root(client, shown, &all, known).is_ok());
     let reason = match (issuer, first) {
-        (Some(issuer), _) => refused(&issuer, "it has issued the client's certificate"),
+        (Some(issuer), _) => refused(&issuer, "that issuer signed the client's certificate"),
         (None, Some(first)) if !is_verifiable => refused(
             first,
-            "ClientCert is the client's certificate alone, and does not show that another one has issued it: pass all that the client shows",
+            "ClientCert contains only the leaf, so carrack cannot verify that a different issuer signed it: pass the client's full certificate chain",
         ),
         _ => {
             return Some((
                 Ground::Certificate,
-                format!("ClientCert does not lead to a root of its trust domain: {error}"),
+                format!("ClientCert does not chain to a root of its trust domain: {error}"),
             ));
         }
     };
@@ -249,18 +250,19 @@ fn leads_to_root(
     verify_path(shown.der.as_bytes(), &above, &roots, known.now, Usage::Client).map(drop).map_err(SvidError::from)
 }
 
-/// What speaks against the certificate that was shown.
+/// Checks the presented certificate's identity, serial number and validity period. Returns the reason if one of them is
+/// wrong.
 fn wrong_certificate(asked: &Connection<'_>, facts: &CertificateFacts, now: Timestamp) -> Option<String> {
     let client = asked.client;
     if facts.uris != [client.to_string()] {
-        return Some(format!("ClientCert does not name exactly {client}"));
+        return Some(format!("ClientCert does not have {client} as its only URI SAN"));
     }
     if asked.serial.is_some_and(|serial| serial != facts.serial) {
-        return Some(format!("ClientCert has the serial {}, not the ClientCertSerial", facts.serial));
+        return Some(format!("ClientCert has the serial number {}, which does not match ClientCertSerial", facts.serial));
     }
     if now < facts.not_before || now > facts.not_after {
         let (from, to) = (facts.not_before, facts.not_after);
-        return Some(format!("the client's certificate is valid from {from} to {to}, and it is {now} now"));
+        return Some(format!("the client's certificate is valid from {from} to {to}, but the current time is {now}"));
     }
     None
 }
@@ -324,7 +326,7 @@ mod tests {
         authorize([&allow("web", "db")], &asked, &known)
     }
 
-    /// A mesh with a revoked issuer and a good one.
+    /// A mesh with one revoked issuer and one valid issuer.
     struct Issued {
         root: SignedCertificate,
         good: (SignedCertificate, Arc<TestSigner>),
@@ -345,14 +347,15 @@ mod tests {
             make_leaf(&leaf_issuer(&self.root, issuer, signer.clone()), &TestSigner::seeded(4), &service("web")).der
         }
 
-        /// A leaf of the revoked issuer which says that the good one has made it.
+        /// Returns a leaf that is signed by the revoked issuer but claims to be from the valid one.
         fn forged(&self) -> Der {
             let mut der = self.leaf(&self.revoked).as_bytes().to_vec();
             let id = |(issuer, _): &(SignedCertificate, Arc<TestSigner>)| issuer.facts.public_key.id.0;
             let (from, to) = (id(&self.revoked), id(&self.good));
             let at = der.windows(20).position(|bytes| bytes == from).unwrap();
             der[at..at + 20].copy_from_slice(&to);
-            // A certificate of Ed25519 ends with 7 bytes for the algorithm, 3 before the signature, and 64 of it.
+            // An Ed25519 certificate ends with 7 bytes of algorithm identifier, 3 bytes of signature header and a
+            // 64-byte signature.
             let (begins, ends) = (4, der.len() - 74);
             let signature = self.revoked.1.sign(&der[begins..ends]).unwrap();
             der.truncate(ends + 10);
@@ -360,7 +363,7 @@ mod tests {
             Der::from(der)
         }
 
-        /// The ground of the answer to a client that shows this, with so much known here.
+        /// Authorizes a client that presents the given certificates, and returns the basis of the decision.
         fn ask(&self, leaf: Der, above: &[&SignedCertificate], is_revoked: bool, issuers: &[Der]) -> (bool, Ground) {
             let facts = CertificateFacts::read(leaf.as_bytes()).unwrap();
             let above = above.iter().map(|certificate| certificate.der.clone()).collect();

@@ -1,53 +1,54 @@
-//! The bounds of intentions. They hold wherever a row was written; what is within them is not checked further when it is applied.
+//! Size limits for intentions. They apply regardless of where an intention was written. The state machine checks only
+//! these limits, and does not validate the contents further.
 
 use super::{
     Effect, Intention, Party, Permission,
     permission::{JwtRequirement, Method, PathTest, ValueTest},
 };
 
-/// The most intentions: ten destinations with 10,000 sources each.
+/// Maximum number of intentions: enough for ten destinations with 10,000 sources each.
 pub const INTENTIONS_MAX: usize = 100_000;
-/// The most bytes of one intention: the largest `Meta` and as much again for permissions. One change in a follower's log holds at least one.
+/// Maximum size of one intention: the largest allowed `Meta`, plus about as much for permissions. One replication
+/// update can hold at least one intention.
 pub const INTENTION_BYTES_MAX: usize = 64 * 1024;
-/// The most bytes of a destination that is written as a whole: one command in the log, about 1,000 plain sources. Larger ones are
-/// written source by source.
+/// Maximum size of a destination's intentions when they are written in one command, which is about 1,000 simple
+/// sources. Larger destinations must be written one source at a time.
 pub const SERVICE_INTENTIONS_BYTES_MAX: usize = 256 * 1024;
-/// The most bytes of all intentions of one destination: four times those of 10,000 plain sources. Agents are told them as a whole.
+/// Maximum total size of one destination's intentions: four times the size of 10,000 simple sources. Agents receive a
+/// destination's intentions in one piece.
 pub const DESTINATION_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The longest description (Consul's).
+/// Maximum length of a description, as in Consul.
 pub const DESCRIPTION_BYTES_MAX: usize = 512;
-/// The most pairs of `Meta` (Consul's).
+/// Maximum number of `Meta` pairs, as in Consul.
 pub const META_PAIRS_MAX: usize = 64;
-/// The longest key of `Meta` (Consul's).
+/// Maximum length of a `Meta` key, as in Consul.
 pub const META_KEY_BYTES_MAX: usize = 128;
-/// The longest value of `Meta` (Consul's).
+/// Maximum length of a `Meta` value, as in Consul.
 pub const META_VALUE_BYTES_MAX: usize = 512;
-/// The most permissions of one intention: each may be looked at for each request.
+/// Maximum number of permissions in one intention. Each request may be checked against all of them.
 pub const PERMISSIONS_MAX: usize = 64;
-/// The most headers of one permission.
+/// Maximum number of header matchers in one permission.
 pub const HEADERS_MAX: usize = 16;
-/// The most regular expressions of one intention: each costs up to 128 KiB where it is used.
+/// Maximum number of regular expressions in one intention. Each uses up to 128 KiB of memory once compiled.
 pub const PATTERNS_MAX: usize = 16;
-/// The longest regular expression.
+/// Maximum length of a regular expression.
 pub const PATTERN_BYTES_MAX: usize = 1024;
-/// The longest path, header name or value.
+/// Maximum length of a path, header name or header value.
 pub const TEXT_BYTES_MAX: usize = 2048;
-/// The most providers of one JWT requirement.
+/// Maximum number of providers in one JWT requirement.
 pub const JWT_PROVIDERS_MAX: usize = 8;
-/// The most claims of one provider.
+/// Maximum number of required claims per JWT provider.
 pub const CLAIMS_MAX: usize = 16;
-/// The most names on the way to one claim.
+/// Maximum number of segments in the path of a claim.
 pub const CLAIM_PATH_MAX: usize = 8;
 
-/// Something is larger or more than it may be.
+/// A part of an intention exceeds its size or count limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}: {found}, at most {limit} are allowed")]
 pub struct OutOfBounds {
-    /// What, with its unit.
+    /// The limited quantity, including its unit.
     pub what: &'static str,
-    /// How much it is.
     pub found: usize,
-    /// How much it may be.
     pub limit: usize,
 }
 
@@ -55,50 +56,50 @@ fn at_most(what: &'static str, found: usize, limit: usize) -> Result<(), OutOfBo
     if found <= limit { Ok(()) } else { Err(OutOfBounds { what, found, limit }) }
 }
 
-/// Whether an intention is within its bounds.
+/// Checks that an intention is within all limits.
 pub(crate) fn check(intention: &Intention) -> Result<(), OutOfBounds> {
-    at_most("bytes of the description", intention.description.len(), DESCRIPTION_BYTES_MAX)?;
-    at_most("pairs of Meta", intention.meta.len(), META_PAIRS_MAX)?;
+    at_most("bytes in the description", intention.description.len(), DESCRIPTION_BYTES_MAX)?;
+    at_most("pairs in Meta", intention.meta.len(), META_PAIRS_MAX)?;
     for (key, value) in &intention.meta {
-        at_most("bytes of a key of Meta", key.len(), META_KEY_BYTES_MAX)?;
-        at_most("bytes of a value of Meta", value.len(), META_VALUE_BYTES_MAX)?;
+        at_most("bytes in a Meta key", key.len(), META_KEY_BYTES_MAX)?;
+        at_most("bytes in a Meta value", value.len(), META_VALUE_BYTES_MAX)?;
     }
     at_most("permissions", intention.permissions().len(), PERMISSIONS_MAX)?;
     intention.permissions().iter().try_for_each(check_permission)?;
     let patterns = intention.permissions().iter().map(|permission| permission.patterns().count()).sum();
     at_most("regular expressions", patterns, PATTERNS_MAX)?;
     intention.jwt.as_ref().map_or(Ok(()), check_jwt)?;
-    at_most("bytes of the whole", intention.bytes(), INTENTION_BYTES_MAX)
+    at_most("bytes in the whole intention", intention.bytes(), INTENTION_BYTES_MAX)
 }
 
 fn check_permission(permission: &Permission) -> Result<(), OutOfBounds> {
-    at_most("headers of a permission", permission.headers.len(), HEADERS_MAX)?;
-    at_most("methods of a permission", permission.methods.len(), Method::ALL.len())?;
+    at_most("headers in a permission", permission.headers.len(), HEADERS_MAX)?;
+    at_most("methods in a permission", permission.methods.len(), Method::ALL.len())?;
     let texts = permission.headers.iter().flat_map(|header| [header.name.len(), header.value.text().len()]);
     let longest = texts.chain([permission.path.text().len()]).max().unwrap_or_default();
-    at_most("bytes of a path or header", longest, TEXT_BYTES_MAX)?;
+    at_most("bytes in a path or header", longest, TEXT_BYTES_MAX)?;
     let longest = permission.patterns().map(|pattern| pattern.as_str().len()).max().unwrap_or_default();
-    at_most("bytes of a regular expression", longest, PATTERN_BYTES_MAX)?;
+    at_most("bytes in a regular expression", longest, PATTERN_BYTES_MAX)?;
     permission.jwt.as_ref().map_or(Ok(()), check_jwt)
 }
 
 fn check_jwt(jwt: &JwtRequirement) -> Result<(), OutOfBounds> {
     at_most("JWT providers", jwt.providers.len(), JWT_PROVIDERS_MAX)?;
     for provider in &jwt.providers {
-        at_most("claims of a JWT provider", provider.claims.len(), CLAIMS_MAX)?;
+        at_most("claims for a JWT provider", provider.claims.len(), CLAIMS_MAX)?;
         let longest = provider.claims.iter().map(|claim| claim.path.len()).max().unwrap_or_default();
-        at_most("names on the way to a claim", longest, CLAIM_PATH_MAX)?;
+        at_most("segments in a claim path", longest, CLAIM_PATH_MAX)?;
     }
     Ok(())
 }
 
-/// What an intention has beside its texts: id, times, revisions, lengths.
+/// Estimated size of an intention's fixed fields: ID, timestamps, revisions and lengths.
 pub(super) const FIXED_BYTES: usize = 96;
-/// What stands before each text: its length.
+/// Size of the length prefix of each string.
 const LENGTH_BYTES: usize = 8;
 
 impl Intention {
-    /// How many bytes it has where it is stored, a few more or less.
+    /// Returns the approximate stored size of the intention.
     pub fn bytes(&self) -> usize {
         let name = |party: &Party| party.as_str().len();
         let meta = self.meta.iter().map(|(key, value)| 2 * LENGTH_BYTES + key.len() + value.len());

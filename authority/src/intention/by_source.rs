@@ -1,20 +1,19 @@
-//! Intentions in the order of their sources, as an agent keeps those of a destination: in as few bytes as they have, and those about one
-//! source are found without a look at the others, of which there may be ten thousand.
+//! A compact list of intentions sorted by source, in which an agent caches the intentions of one destination. A
+//! destination may have 10,000 sources, so lookups use binary search.
 
 use super::{Intention, Party, Source};
 
-/// Intentions that lie in the order of their sources.
+/// Intentions sorted by source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IntentionsBySource(Box<[Intention]>);
 
 impl IntentionsBySource {
-    /// Puts them in order.
     pub fn new(mut intentions: Vec<Intention>) -> Self {
         intentions.sort_by(|one, other| one.source.cmp(&other.source));
         Self(intentions.into())
     }
 
-    /// Those about this source: its own, and those of every source.
+    /// Returns the intentions that match `source`, by name or by wildcard.
     pub fn about<'a>(&'a self, source: &Source<'_>) -> impl Iterator<Item = &'a Intention> + Clone + use<'a> {
         source.parties().flat_map(|party| self.of(&party))
     }

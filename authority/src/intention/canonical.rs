@@ -1,21 +1,21 @@
-//! The one form in which paths are compared. What two servers could read in two ways has none (CVE-2024-10005, CVE-2024-10006).
+//! Normalizes request paths to the canonical form in which they are compared. A path that two HTTP servers could
+//! interpret differently is rejected (CVE-2024-10005, CVE-2024-10006).
 
 use std::fmt::Write;
 
 use crate::redacted::Given;
 
-/// The longest path that is looked at.
+/// Maximum length of a request path.
 const PATH_BYTES_MAX: usize = 8 * 1024;
 
-/// Why something of a request has no canonical form.
+/// The error for a part of a request that has no canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the request's {what} `{text}` {reason}")]
 pub struct Ambiguous {
-    /// Which part.
+    /// The part of the request, such as `path`.
     pub what: &'static str,
-    /// The text, as messages show it.
+    /// The offending text, redacted for display.
     pub text: String,
-    /// Why.
     pub reason: &'static str,
 }
 
@@ -23,31 +23,31 @@ pub(super) fn ambiguous(what: &'static str, text: &str, reason: &'static str) ->
     Ambiguous { what, text: Given::new(text).to_string(), reason }
 }
 
-/// RFC 9110 section 5.6.2.
+/// Returns whether `text` is an HTTP token (RFC 9110 section 5.6.2).
 pub(super) fn is_token(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     !text.is_empty() && text.bytes().all(is_allowed)
 }
 
-/// A path without its query in its one form: what may stand in a path unescaped is unescaped, everything else is escaped in capitals,
-/// `.` and `..` are gone, slashes are single (RFC 3986 section 6.2.2).
+/// Normalizes a path that has no query (RFC 3986 section 6.2.2). Characters that need no escaping are decoded, and all
+/// others are percent-encoded in uppercase. `.` and `..` are resolved, and repeated slashes are merged.
 pub fn canonical_path(path: &str) -> Result<String, Ambiguous> {
     let refused = |reason| Err(ambiguous("path", path, reason));
     if path.len() > PATH_BYTES_MAX {
         return refused("is too long");
     }
     if !path.starts_with('/') {
-        return refused("does not begin with `/`");
+        return refused("does not start with `/`");
     }
     let unescaped = unescape(path)?;
-    let Some(segments) = segments(&unescaped) else { return refused("leaves the root by `..`") };
+    let Some(segments) = segments(&unescaped) else { return refused("uses `..` to go above the root") };
     if segments.iter().any(|segment| is_dot_with_parameter(segment)) {
-        return refused("has a `.` or `..` with a parameter");
+        return refused("has a `.` or `..` segment with a `;` parameter");
     }
     Ok(segments.iter().flat_map(|segment| ["/", segment]).collect())
 }
 
-/// What may stand in a path's segment as it is (RFC 3986 section 3.3, `pchar`).
+/// Returns whether `byte` may appear unescaped in a path segment (RFC 3986 section 3.3, `pchar`).
 const fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b':' | b'@') || is_sub_delimiter(byte)
 }
@@ -66,17 +66,17 @@ fn normalize_escapes(path: &str) -> Result<String, &'static str> {
     while let Some(byte) = bytes.next() {
         let is_escaped = byte == b'%';
         let byte = match is_escaped {
-            true => escaped_byte(bytes.next(), bytes.next()).ok_or("has a `%` without two hexadecimal digits")?,
+            true => escaped_byte(bytes.next(), bytes.next()).ok_or("has a `%` that is not followed by two hexadecimal digits")?,
             false => byte,
         };
         match byte {
             b'/' if !is_escaped => unescaped.push('/'),
-            b'/' => return Err("has an escaped `/`, which some read as a separator"),
-            b'\\' => return Err("has a `\\`, which some read as a separator"),
+            b'/' => return Err("has an escaped `/`, which some servers treat as a separator"),
+            b'\\' => return Err("has a `\\`, which some servers treat as a separator"),
             b'#' if !is_escaped => return Err("has a fragment"),
             0..0x20 | 0x7f => return Err("has a control character"),
             byte if is_plain(byte) => unescaped.push(char::from(byte)),
-            byte => write!(unescaped, "%{byte:02X}").expect("a string takes whatever is written"),
+            byte => write!(unescaped, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
     Ok(unescaped)
@@ -87,7 +87,8 @@ fn escaped_byte(high: Option<u8>, low: Option<u8>) -> Option<u8> {
     u8::try_from(digit(high?)? * 16 + digit(low?)?).ok()
 }
 
-/// The segments without `.`, `..` and empty ones; the last is empty if it names a directory. `None`: `..` above the root.
+/// Splits a path into segments, resolving `.` and `..` and dropping empty segments. The last segment is empty if the
+/// path names a directory. Returns `None` if `..` goes above the root.
 fn segments(path: &str) -> Option<Vec<&str>> {
     let mut kept = Vec::new();
     let mut is_directory = true;
@@ -105,7 +106,7 @@ fn segments(path: &str) -> Option<Vec<&str>> {
     Some(kept)
 }
 
-/// Some servers cut off `;x` and then see a dot segment.
+/// Detects segments such as `..;x`. Some servers strip the parameter and then treat the rest as a dot segment.
 fn is_dot_with_parameter(segment: &str) -> bool {
     segment.split_once(';').is_some_and(|(name, _)| matches!(name, "." | ".."))
 }

@@ -1,27 +1,25 @@
-//! What a verified JWT says. Who verifies it is not decided here: a provider's claims are here only if it did vouch for them.
+//! The claims of verified JWTs. Verification happens elsewhere: a provider's claims are present only if that provider
+//! verified the token.
 
 use std::collections::BTreeMap;
 
 use super::permission::{ClaimTest, JwtProvider, JwtRequirement};
 
-/// One value in a JWT's payload.
+/// A value in a JWT's payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// A text.
     Text(String),
-    /// Several values.
     List(Vec<Claim>),
-    /// Values with names.
     Object(BTreeMap<String, Claim>),
-    /// Anything that no requirement can name: numbers, truth values, null.
+    /// A value that no requirement can match: a number, a boolean or null.
     Other,
 }
 
-/// By provider: what the JWT says for which it vouches.
+/// The payloads of verified JWTs, by provider name.
 pub type VerifiedClaims = BTreeMap<String, Claim>;
 
 impl JwtRequirement {
-    /// Whether one of the providers vouches for everything that it must.
+    /// Returns whether all required claims of at least one provider are present.
     pub(super) fn is_met_by(&self, claims: &VerifiedClaims) -> bool {
         self.providers.iter().any(|provider| provider.is_met_by(claims))
     }

@@ -1,5 +1,5 @@
-//! The identity in a client's certificate. The trust domain is compared once, here, so no later code can mistake a partner's service for
-//! one of ours with the same name.
+//! The identity in a client's certificate. The trust domain is compared once, here, so that later code cannot mistake a
+//! federated trust domain's service for a local service with the same name.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::spiffe::{Name, SpiffeError, SpiffeId, SpiffePath, SpiffeUri, TrustDom
 pub enum ClientId {
     /// An identity in the local trust domain.
     Local(SpiffeId),
-    /// An identity of another trust domain. Its path has no meaning here.
+    /// An identity in another trust domain. carrack does not interpret its path.
     Foreign(SpiffeUri),
 }
 
@@ -21,7 +21,7 @@ impl ClientId {
         if id.trust_domain == *ours { Self::Local(id) } else { Self::Foreign(SpiffeUri::from(&id)) }
     }
 
-    /// Parses an ID. In our own trust domain, only the paths that carrack issues are valid.
+    /// Parses an ID. In the local trust domain, only the paths that carrack issues are valid.
     pub fn parse(text: &str, ours: &TrustDomain) -> Result<Self, SpiffeError> {
         text.parse().map(|id| Self::new(id, ours)).or_else(|error| match text.parse::<SpiffeUri>() {
             Ok(id) if id.trust_domain() != ours && !id.path().is_empty() => Ok(Self::Foreign(id)),
@@ -29,7 +29,7 @@ impl ClientId {
         })
     }
 
-    /// The service, if the client is one of our own trust domain.
+    /// Returns the service name if the client is a service in the local trust domain.
     pub const fn service(&self) -> Option<&Name> {
         match self {
             Self::Local(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
@@ -37,7 +37,7 @@ impl ClientId {
         }
     }
 
-    /// The client as the source of intentions. Agents and servers are not sources.
+    /// Returns the client as an intention source, or `None` for an agent or a server.
     pub fn source(&self) -> Option<Source<'_>> {
         match self {
             Self::Local(id) => match &id.path {
@@ -49,7 +49,8 @@ impl ClientId {
         }
     }
 
-    /// The ID in the form that traffic records store. A foreign path has that form only if it looks like one of carrack's.
+    /// Returns the ID in the form that traffic records store. Returns `None` for a foreign ID whose path is not in one
+    /// of carrack's formats.
     pub fn to_spiffe_id(&self) -> Option<SpiffeId> {
         match self {
             Self::Local(id) => Some(id.clone()),

@@ -1,8 +1,9 @@
-//! Whether a source may reach a destination: one pure function, with its reason in Consul's words and what it went past.
+//! Evaluates intentions to decide whether a source may reach a destination. The evaluation is pure, and also returns
+//! the reason in Consul's wording and the overridden intentions.
 //!
-//! Of the intentions about both the one of the highest precedence decides; among several of one precedence deny beats allow. An L7
-//! intention is asked about the request: its first permission that fits decides, and if none fits, the default does. Without a request,
-//! or with one that can be read in two ways, it denies. A path that servers resolve differently must be allowed in every reading.
+//! The matching intention with the highest precedence wins, and deny beats allow at equal precedence. In an L7
+//! intention, the first permission that matches the request wins, or else the default policy. An L7 intention denies a
+//! missing or ambiguous request. A path that servers resolve differently must be allowed in every interpretation.
 
 use std::{fmt, iter};
 
@@ -14,17 +15,16 @@ use super::{
 };
 use crate::{redacted::Given, spiffe::Name};
 
-/// What decides where no intention does.
+/// The policy that applies if no intention matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefaultPolicy {
-    /// `DefaultIntentionPolicy`, which is set.
+    /// The configured `DefaultIntentionPolicy`.
     Intentions(Action),
-    /// What ACLs do with what no rule names.
+    /// The default ACL policy, used if `DefaultIntentionPolicy` is not set.
     Acl(Action),
 }
 
 impl DefaultPolicy {
-    /// What it says.
     pub const fn action(self) -> Action {
         match self {
             Self::Intentions(action) | Self::Acl(action) => action,
@@ -32,52 +32,50 @@ impl DefaultPolicy {
     }
 }
 
-/// How an L7 intention came to its answer.
+/// The reason for an L7 intention's decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum L7Verdict {
-    /// There was no request to look at.
+    /// The caller supplied no HTTP request.
     NoRequest,
-    /// The request's JWT does not say what the intention requires.
+    /// The request has no JWT that meets the intention's requirement.
     JwtMissing,
-    /// The request can be read in two ways.
+    /// The request can be interpreted in more than one way.
     Ambiguous(Ambiguous),
-    /// This permission, from 0, cannot be compared with the request: the header that it names came more than once, or its regular
-    /// expression is one that this build does not take.
+    /// The permission at this index cannot be evaluated. Either a header that it matches appears more than once, or
+    /// this build does not support its regular expression.
     Unclear(usize),
-    /// This permission, from 0, is the first that fits.
+    /// The permission at this index is the first that matches.
     Permission(usize),
-    /// The intention is an action that holds because the request's JWT says what is required.
+    /// The intention has a plain action, which applies because the request's JWT meets the requirement.
     JwtPresent,
-    /// No permission fits: the default decided.
+    /// No permission matches, so the default policy applies.
     NoneFits(DefaultPolicy),
-    /// The canonical path is allowed, but this other reading of it is denied.
+    /// The canonical path is allowed, but this other interpretation of the path is denied.
     OtherReading(String, Box<Self>),
 }
 
-/// Who decided.
+/// The intention or default policy that determined a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decider<'a> {
-    /// An intention that is about connections.
+    /// A connection-level intention.
     L4(&'a Intention),
-    /// An intention that is about requests.
+    /// A request-level intention.
     L7(&'a Intention, L7Verdict),
-    /// Nothing is about source and destination.
+    /// The default policy, because no intention matches the source and destination.
     Default(DefaultPolicy),
 }
 
-/// A decision and how it came about.
+/// The result of evaluating intentions, with its explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision<'a> {
-    /// Whether the source may.
     pub is_allowed: bool,
-    /// Who decided.
     pub decider: Decider<'a>,
-    /// The other intentions about source and destination, in the order of precedence.
+    /// The other matching intentions, which were overridden, in order of precedence.
     pub beaten: Vec<&'a Intention>,
 }
 
 impl<'a> Decision<'a> {
-    /// The intention that decided, or was asked first.
+    /// Returns the matching intention with the highest precedence, if there is one.
     pub const fn intention(&self) -> Option<&'a Intention> {
         match self.decider {
             Decider::L4(intention) | Decider::L7(intention, _) => Some(intention),
@@ -85,12 +83,12 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// The reason, in Consul's words.
+    /// Returns the reason in Consul's wording.
     pub fn reason(&self) -> String {
         self.decider.to_string()
     }
 
-    /// More than the reason: what of an L7 intention decided. Empty where the reason says all.
+    /// Explains which part of an L7 intention determined the decision. Returns an empty string for other decisions.
     pub fn detail(&self) -> String {
         match &self.decider {
             Decider::L7(intention, verdict) => verdict.explain(intention),
@@ -114,30 +112,30 @@ impl L7Verdict {
     fn explain(&self, intention: &Intention) -> String {
         let of = intention.permissions().len();
         match self {
-            Self::NoRequest => "it is about requests, and there was none to look at: denied".into(),
-            Self::JwtMissing => "the request has no JWT that says what the intention requires: denied".into(),
+            Self::NoRequest => "the intention has L7 rules, but no HTTP request was supplied: denied".into(),
+            Self::JwtMissing => "the request has no JWT that meets the intention's requirement: denied".into(),
             Self::Ambiguous(why) => format!("{why}: denied"),
             Self::Unclear(place) => {
                 let permission = intention.permissions().get(*place);
                 let why = match permission.and_then(Permission::pattern_not_taken) {
                     Some(pattern) => {
-                        format!("this version does not take its regular expression `{}`", pattern.as_str())
+                        format!("this version of carrack does not support its regular expression `{}`", pattern.as_str())
                     }
-                    None => "a header that it names came more than once".into(),
+                    None => "a header that it matches on appears more than once".into(),
                 };
-                format!("permission {} of {of} cannot be compared with the request, {why}: denied", place + 1)
+                format!("permission {} of {of} cannot be evaluated for the request because {why}: denied", place + 1)
             }
             Self::Permission(place) => {
                 let action = intention.permissions().get(*place).map_or(Action::Deny, |permission| permission.action);
-                format!("permission {} of {of} fits first: {action}", place + 1)
+                format!("permission {} of {of} is the first match: {action}", place + 1)
             }
-            Self::JwtPresent => "the request's JWT says what the intention requires".into(),
+            Self::JwtPresent => "the request's JWT meets the intention's requirement".into(),
             Self::NoneFits(default) => {
-                format!("none of {of} permissions fits: {} ({})", Decider::Default(*default), default.action())
+                format!("none of the {of} permissions matches: {} ({})", Decider::Default(*default), default.action())
             }
             Self::OtherReading(path, verdict) => {
                 format!(
-                    "some servers read the path as `{}`, for which {}",
+                    "some servers interpret the path as `{}`, for which {}",
                     Given::new(path),
                     verdict.explain(intention)
                 )
@@ -146,7 +144,8 @@ impl L7Verdict {
     }
 }
 
-/// Decides among the intentions that are about both; the rest is left out, and their order does not matter.
+/// Decides whether `source` may reach `destination`. Intentions that do not match both are ignored, and the order of
+/// `intentions` does not matter.
 pub fn decide<'a>(
     intentions: impl IntoIterator<Item = &'a Intention>,
     source: &Source<'_>,
@@ -158,7 +157,7 @@ pub fn decide<'a>(
     let intentions = intentions.into_iter().filter(|intention| intention.is_about(source, destination));
     let asked = intentions.map(|intention| (intention, ask(intention, request, default)));
     let mut asked: Vec<_> = asked.collect();
-    // Of one precedence those that deny come first.
+    // At equal precedence, denying intentions sort first.
     asked.sort_by_key(|(intention, (action, _))| (intention.order().0, *action, intention.order()));
     let mut asked = asked.into_iter();
     let Some((first, (action, verdict))) = asked.next() else {
@@ -169,7 +168,7 @@ pub fn decide<'a>(
     Decision { is_allowed: action.is_allow(), decider, beaten: asked.map(|(intention, _)| intention).collect() }
 }
 
-/// What one intention says, and how an L7 intention came to it.
+/// Evaluates one intention. Returns its action and, for an L7 intention, the reason.
 fn ask(intention: &Intention, request: Option<&Request>, default: DefaultPolicy) -> (Action, Option<L7Verdict>) {
     if let Effect::Action(action) = &intention.effect
         && (intention.jwt.is_none() || *action == Action::Deny)
@@ -194,7 +193,7 @@ fn ask_permissions(permissions: &[Permission], request: &Request, default: Defau
     };
     let mut verdicts =
         parts.paths.iter().map(|path| (path, ask_about_path(permissions, path, parts, request, default)));
-    let (_, canonical) = verdicts.next().expect("every path has a canonical reading");
+    let (_, canonical) = verdicts.next().expect("every path has a canonical form");
     if canonical.0.is_allow()
         && let Some((path, (_, verdict))) = verdicts.find(|(_, (action, _))| !action.is_allow())
     {
@@ -225,7 +224,7 @@ impl Permission {
         self.patterns().find(|pattern| !pattern.is_taken())
     }
 
-    /// Whether it fits; `None` if that cannot be said.
+    /// Returns whether the permission matches the request, or `None` if that cannot be determined.
     fn fits(&self, path: &str, parts: &Parts, request: &Request) -> Option<bool> {
         let is_method = self.methods.is_empty() || self.methods.iter().any(|it| it.as_str() == parts.method);
         if !is_method || self.jwt.as_ref().is_some_and(|jwt| !jwt.is_met_by(request.claims())) {
@@ -236,7 +235,7 @@ impl Permission {
     }
 }
 
-/// One that does not fit is enough; else one of which it cannot be said.
+/// Combines results with a three-valued AND: any `Some(false)` wins, and otherwise any `None` does.
 fn all(tests: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut is_clear = true;
     for test in tests {
@@ -263,7 +262,8 @@ impl PathTest {
 impl HeaderTest {
     fn fits(&self, parts: &Parts, action: Action) -> Option<bool> {
         let values = parts.header(&self.name);
-        // A test that excludes a host also excludes its other spellings. A test that admits a host admits only the one that it names.
+        // A matcher that excludes a host also excludes its equivalent spellings. A matcher that allows a host allows
+        // only the spelling that it names.
         let excludes_value = action.is_allow() == self.is_inverted;
         let is_match = match values {
             [host] if excludes_value && self.name.eq_ignore_ascii_case(HOST) => {
@@ -277,7 +277,8 @@ impl HeaderTest {
 }
 
 impl ValueTest {
-    /// A header that came more than once has no one value: which of them its reader takes is not known here.
+    /// Returns whether the header's values match. Returns `None` if a single-value matcher sees a repeated header,
+    /// because the value that the upstream server uses is unknown.
     fn fits(&self, values: &[String], ignores_case: bool) -> Option<bool> {
         let fold = |text: &str| if ignores_case { text.to_ascii_lowercase() } else { text.to_owned() };
         match (self, values) {

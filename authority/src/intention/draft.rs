@@ -1,5 +1,5 @@
-//! Intentions as clients write them, in the fields of Consul's JSON. A field that is not known is an error of the reader: one that were
-//! left out could turn a denial into nothing. [`EntryDraft::verify`] makes rows of them.
+//! Unvalidated intentions in Consul's JSON format, as clients submit them. Unknown fields are rejected, because
+//! ignoring one could silently disable a deny rule. [`EntryDraft::verify`] converts a draft to stored intentions.
 
 use std::collections::BTreeMap;
 
@@ -16,195 +16,184 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// A destination with its sources: the config entry `service-intentions`.
+/// A `service-intentions` config entry: one destination with its sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct EntryDraft {
-    /// `service-intentions`.
+    /// Always `service-intentions`.
     #[serde(alias = "kind")]
     pub kind: String,
-    /// The destination: a service or `*`.
+    /// The destination: a service name or `*`.
     #[serde(alias = "name")]
     pub name: String,
-    /// The destination's namespace, or `*`; nothing: `default`.
+    /// The destination's namespace, or `*`. Empty means `default`.
     #[serde(alias = "namespace", skip_serializing_if = "is_default")]
     pub namespace: String,
-    /// `default`, or nothing.
+    /// Must be `default` or empty.
     #[serde(alias = "partition", skip_serializing_if = "is_default")]
     pub partition: String,
-    /// Its sources.
     #[serde(alias = "sources")]
     pub sources: Vec<SourceDraft>,
-    /// What every request's JWT must say.
+    /// The JWT requirement for every request.
     #[serde(rename = "JWT", alias = "jwt", skip_serializing_if = "is_default")]
     pub jwt: Option<JwtDraft>,
-    /// Whatever its writer wants to find again.
+    /// Arbitrary user-defined metadata.
     #[serde(alias = "meta", skip_serializing_if = "is_default")]
     pub meta: BTreeMap<String, String>,
-    /// The revision of the entry; not looked at.
+    /// The revision at which the config entry was created. Ignored on input.
     pub create_index: u64,
-    /// The revision of the entry; not looked at.
+    /// The revision at which the config entry was last modified. Ignored on input.
     pub modify_index: u64,
-    /// Consul's hash of the entry; not looked at.
+    /// Consul's hash of the config entry. Ignored on input.
     #[serde(skip_serializing_if = "is_default")]
     pub hash: u64,
 }
 
-/// One source.
+/// One source in a `service-intentions` config entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct SourceDraft {
-    /// A service or `*`.
+    /// A service name or `*`.
     #[serde(alias = "name")]
     pub name: String,
-    /// `allow` or `deny`; nothing if there are permissions.
+    /// `allow` or `deny`. Must be empty if `permissions` is set.
     #[serde(alias = "action", skip_serializing_if = "is_default")]
     pub action: String,
-    /// What of requests.
+    /// The L7 rules for HTTP requests.
     #[serde(alias = "permissions", skip_serializing_if = "is_default")]
     pub permissions: Vec<PermissionDraft>,
-    /// Computed; not looked at.
+    /// Computed by the server. Ignored on input.
     #[serde(alias = "precedence")]
     pub precedence: u8,
-    /// `consul`, or nothing.
+    /// Must be `consul` or empty.
     #[serde(rename = "Type", alias = "type")]
     pub kind: String,
-    /// What it is for.
     #[serde(alias = "description", skip_serializing_if = "is_default")]
     pub description: String,
-    /// The source's namespace, or `*`; nothing: the destination's.
+    /// The source's namespace, or `*`. Empty means the destination's namespace.
     #[serde(alias = "namespace", skip_serializing_if = "is_default")]
     pub namespace: String,
-    /// `default`, or nothing.
+    /// Must be `default` or empty.
     #[serde(alias = "partition", skip_serializing_if = "is_default")]
     pub partition: String,
-    /// Not supported: nothing.
+    /// Not supported. Must be empty.
     #[serde(alias = "peer", skip_serializing_if = "is_default")]
     pub peer: String,
-    /// Not supported: nothing.
+    /// Not supported. Must be empty.
     #[serde(alias = "sameness_group", skip_serializing_if = "is_default")]
     pub sameness_group: String,
-    /// The id of one that was made by the deprecated API.
+    /// The ID of an intention that was created through Consul's deprecated API.
     #[serde(rename = "LegacyID", alias = "legacy_id", skip_serializing_if = "is_default")]
     pub legacy_id: Option<Uuid>,
-    /// `Meta` of one that was made by the deprecated API.
+    /// The `Meta` of an intention that was created through Consul's deprecated API.
     #[serde(alias = "legacy_meta", skip_serializing_if = "is_default")]
     pub legacy_meta: BTreeMap<String, String>,
 }
 
-/// One permission.
+/// An L7 permission in Consul's JSON format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct PermissionDraft {
     /// `allow` or `deny`.
     #[serde(alias = "action")]
     pub action: String,
-    /// Which requests.
+    /// The HTTP requests that the permission matches.
     #[serde(rename = "HTTP", alias = "http", skip_serializing_if = "is_default")]
     pub http: Option<HttpDraft>,
-    /// What their JWT says.
+    /// The JWT requirement for those requests.
     #[serde(rename = "JWT", alias = "jwt", skip_serializing_if = "is_default")]
     pub jwt: Option<JwtDraft>,
 }
 
-/// Which requests.
+/// The conditions under which a permission matches an HTTP request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct HttpDraft {
-    /// The path.
     #[serde(alias = "path_exact", skip_serializing_if = "is_default")]
     pub path_exact: String,
-    /// How it begins.
     #[serde(alias = "path_prefix", skip_serializing_if = "is_default")]
     pub path_prefix: String,
-    /// What it fits.
+    /// A regular expression that must match the whole path.
     #[serde(alias = "path_regex", skip_serializing_if = "is_default")]
     pub path_regex: String,
-    /// Headers, all of them.
+    /// Header matchers, all of which must match.
     #[serde(alias = "header", skip_serializing_if = "is_default")]
     pub header: Vec<HeaderDraft>,
-    /// Methods, one of them.
+    /// HTTP methods, one of which must match.
     #[serde(alias = "methods", skip_serializing_if = "is_default")]
     pub methods: Vec<String>,
 }
 
-/// One header.
+/// A matcher for one HTTP header.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct HeaderDraft {
-    /// Its name.
     #[serde(alias = "name")]
     pub name: String,
-    /// Whether it must be there.
+    /// Matches if the header is present, with any value.
     #[serde(alias = "present", skip_serializing_if = "is_default")]
     pub present: bool,
-    /// Its value.
     #[serde(alias = "exact", skip_serializing_if = "is_default")]
     pub exact: String,
-    /// How it begins.
     #[serde(alias = "prefix", skip_serializing_if = "is_default")]
     pub prefix: String,
-    /// How it ends.
     #[serde(alias = "suffix", skip_serializing_if = "is_default")]
     pub suffix: String,
-    /// What is in it.
     #[serde(alias = "contains", skip_serializing_if = "is_default")]
     pub contains: String,
-    /// What it fits.
+    /// A regular expression that must match the whole value.
     #[serde(alias = "regex", skip_serializing_if = "is_default")]
     pub regex: String,
-    /// Whether it must be otherwise.
+    /// Whether to negate the match.
     #[serde(alias = "invert", skip_serializing_if = "is_default")]
     pub invert: bool,
-    /// Whether letter case does not matter.
     #[serde(alias = "ignore_case", skip_serializing_if = "is_default")]
     pub ignore_case: bool,
 }
 
-/// What a JWT must say.
+/// A JWT requirement in Consul's JSON format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct JwtDraft {
-    /// Who may vouch for it.
+    /// The accepted providers. One of them must have verified the JWT.
     #[serde(alias = "providers")]
     pub providers: Vec<JwtProviderDraft>,
 }
 
-/// Who may vouch for a JWT.
+/// A JWT provider that a requirement accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct JwtProviderDraft {
-    /// The provider's name.
     #[serde(alias = "name")]
     pub name: String,
-    /// What the JWT must say.
+    /// The claims that the JWT must contain.
     #[serde(alias = "verify_claims", skip_serializing_if = "is_default")]
     pub verify_claims: Vec<ClaimDraft>,
 }
 
-/// A claim with a value.
+/// A claim that a JWT must contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct ClaimDraft {
-    /// The names on the way to it.
+    /// The keys that lead to the claim in the JWT's payload.
     #[serde(alias = "path")]
     pub path: Vec<String>,
-    /// What it must be.
+    /// The required value.
     #[serde(alias = "value")]
     pub value: String,
 }
 
 impl SourceDraft {
-    /// Makes it be of this source.
+    /// Sets the name and namespace to those of `source`.
     pub fn of(&mut self, source: &Party) {
         (self.name, self.namespace) = (source.name().into(), source.namespace().into());
     }
 
-    /// The source of a row, as clients read it.
+    /// Converts a stored intention to the form that clients read.
     pub fn of_row(intention: &Intention) -> Self {
         let (legacy_id, meta) = (intention.legacy_id, &intention.meta);
         let (source, destination) = (&intention.source, &intention.destination);
-        // Consul's community edition has none, and its clients compare the fields.
+        // Omit the default namespace. Consul's community edition has no namespaces, and its clients compare the fields.
         let is_left_out = [source, destination].iter().all(|party| party.namespace() == DEFAULT_NAMESPACE);
         Self {
             name: source.name().into(),
@@ -225,7 +214,7 @@ impl SourceDraft {
 }
 
 impl PermissionDraft {
-    /// A permission, as clients read it.
+    /// Converts a stored permission to the form that clients read.
     pub fn of(permission: &Permission) -> Self {
         let mut http = HttpDraft {
             header: permission.headers.iter().map(HeaderDraft::of).collect(),
@@ -260,7 +249,7 @@ impl HeaderDraft {
 }
 
 impl JwtDraft {
-    /// A requirement, as clients read it.
+    /// Converts a stored JWT requirement to the form that clients read.
     pub fn of(requirement: &JwtRequirement) -> Self {
         let claim = |test: &ClaimTest| ClaimDraft { path: test.path.clone(), value: test.value.clone() };
         let provider = |provider: &JwtProvider| JwtProviderDraft {
@@ -270,7 +259,7 @@ impl JwtDraft {
         Self { providers: requirement.providers.iter().map(provider).collect() }
     }
 
-    /// The requirement.
+    /// Converts the draft to a stored JWT requirement.
     pub(super) fn requirement(&self) -> JwtRequirement {
         let claim = |draft: &ClaimDraft| ClaimTest { path: draft.path.clone(), value: draft.value.clone() };
         let provider = |draft: &JwtProviderDraft| JwtProvider {

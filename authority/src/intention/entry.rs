@@ -1,4 +1,5 @@
-//! One intention: what holds between one source and one destination. Rows are kept per source, so that a write touches one of them.
+//! The stored form of an intention: the rule for one source and one destination. Each source is stored separately, so a
+//! write changes only one record.
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
 
@@ -16,26 +17,26 @@ use crate::{
     time::Timestamp,
 };
 
-/// What stands for every service, or every namespace.
+/// The wildcard for all services or all namespaces.
 pub(super) const WILDCARD: &str = "*";
-/// Every service of every namespace.
+/// The wildcard for all services in all namespaces.
 const EVERYWHERE: &str = "*/*";
 
-/// One end of an intention. Those that stand for one alone come before the wildcards, so that rows in this order are in the order of
-/// precedence.
+/// The source or destination of an intention. Exact names sort before wildcards, so intentions sorted by party are in
+/// order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Party {
-    /// This service.
+    /// One service.
     Service(#[serde(deserialize_with = "service_name")] Name),
-    /// Every service of the namespace `default`: `*`.
+    /// All services in the `default` namespace: `*`.
     Any,
-    /// Every service of another namespace: `team-a/*`.
+    /// All services in a namespace other than `default`: `team-a/*`.
     AllOf(Wildcard),
-    /// Every service there is: `*/*`.
+    /// All services in all namespaces: `*/*`.
     Everywhere,
-    /// A service account of Kubernetes, by its full id. It is only ever a source.
+    /// A Kubernetes service account, named by its full SPIFFE ID. Valid only as a source.
     Account(Account),
-    /// Any other full SPIFFE ID, which belongs to a federated trust domain. It is only ever a source.
+    /// Any other full SPIFFE ID, which belongs to a federated trust domain. Valid only as a source.
     Foreign(SpiffeUri),
 }
 
@@ -57,7 +58,7 @@ impl PartialOrd for Party {
     }
 }
 
-/// Every service of a namespace that is not `default`.
+/// A wildcard for all services in one namespace other than `default`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Wildcard(Arc<str>);
 
@@ -66,13 +67,14 @@ impl<'de> Deserialize<'de> for Wildcard {
         let text = Arc::<str>::deserialize(deserializer)?;
         match Party::parse("name", &text) {
             Ok(Party::AllOf(wildcard)) => Ok(wildcard),
-            _ => Err(D::Error::custom("it does not stand for every service of a namespace")),
+            _ => Err(D::Error::custom("expected a namespace wildcard, such as `team-a/*`")),
         }
     }
 }
 
 impl Party {
-    /// Reads a service's name or `*`, with or without a namespace, or a full SPIFFE ID; `what` says in errors what was named.
+    /// Parses a service name or `*`, with an optional namespace, or a full SPIFFE ID. `what` names the value in error
+    /// messages.
     pub fn parse(what: &str, text: &str) -> Result<Self, SpiffeError> {
         match text.split_once('/') {
             _ if text.starts_with(SCHEME) => text.parse().map(Self::from_full_id),
@@ -83,13 +85,13 @@ impl Party {
         }
     }
 
-    /// The party with this full ID. Messages carry parties as text, so the variant depends on the path alone, and a partner's service
-    /// account is a [`Self::Account`].
+    /// Creates the party for a full SPIFFE ID. Messages carry parties as text, so the variant depends only on the path.
+    /// A service account in a federated trust domain is therefore also a [`Self::Account`].
     pub fn from_full_id(id: SpiffeUri) -> Self {
         id.to_spiffe_id().as_ref().and_then(Account::of).map_or(Self::Foreign(id), Self::Account)
     }
 
-    /// The full SPIFFE ID, if the party is named by one.
+    /// Returns the full SPIFFE ID, if the party is named by one.
     pub fn full_id(&self) -> Option<SpiffeUri> {
         self.is_full_id().then(|| self.as_str().parse().expect("the text of a full ID was validated"))
     }
@@ -98,12 +100,12 @@ impl Party {
         matches!(self, Self::Account(_) | Self::Foreign(_))
     }
 
-    /// Every service of a namespace.
+    /// Returns the wildcard for all services in `namespace`.
     pub fn all_of(namespace: &Name) -> Self {
         if namespace.is_default() { Self::Any } else { Self::AllOf(Wildcard(format!("{namespace}/*").into())) }
     }
 
-    /// All that stands for a service, in the order of precedence: its name, every service of its namespace, every service.
+    /// Returns the parties that match a service, in order of precedence: its name, its namespace's wildcard, and `*/*`.
     pub fn about(service: &Name) -> [Self; 3] {
         let wide = match service.namespace() {
             DEFAULT_NAMESPACE => Self::Any,
@@ -112,7 +114,7 @@ impl Party {
         [Self::Service(service.clone()), wide, Self::Everywhere]
     }
 
-    /// Its name, or `*`, with its namespace if that is another than `default`.
+    /// Returns the name or `*`, prefixed with the namespace unless that is `default`.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Service(name) => name.as_str(),
@@ -124,7 +126,7 @@ impl Party {
         }
     }
 
-    /// Its namespace, or `*`; `default` for a full ID.
+    /// Returns the namespace or `*`. A full SPIFFE ID counts as being in `default`.
     pub fn namespace(&self) -> &str {
         if self.is_full_id() {
             return DEFAULT_NAMESPACE;
@@ -132,7 +134,7 @@ impl Party {
         self.as_str().split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace)
     }
 
-    /// Its name within the namespace, `*`, or its full ID.
+    /// Returns the name without its namespace, `*`, or the full SPIFFE ID.
     pub fn name(&self) -> &str {
         if self.is_full_id() {
             return self.as_str();
@@ -140,12 +142,11 @@ impl Party {
         self.as_str().split_once('/').map_or(self.as_str(), |(_, name)| name)
     }
 
-    /// Whether it stands for more than one service.
     pub const fn is_wildcard(&self) -> bool {
         matches!(self, Self::Any | Self::AllOf(_) | Self::Everywhere)
     }
 
-    /// Whether the service is meant.
+    /// Returns whether this party matches `service`. The comparison is case-sensitive.
     pub fn contains(&self, service: &Name) -> bool {
         match self {
             Self::Service(name) => name == service,
@@ -155,7 +156,8 @@ impl Party {
         }
     }
 
-    /// Whether the service is meant as a destination: Consul finds those without letter case, so that `Pay` and `pay` are one.
+    /// Returns whether this party matches `service` as a destination. As in Consul, destinations are case-insensitive,
+    /// so `Pay` and `pay` are the same.
     pub fn is_destination(&self, service: &Name) -> bool {
         match self {
             Self::Service(name) => name.as_str().eq_ignore_ascii_case(service.as_str()),
@@ -163,7 +165,7 @@ impl Party {
         }
     }
 
-    /// The same without capital letters: what is one as a destination is equal then.
+    /// Returns the party in lowercase, so that equivalent destinations compare equal.
     pub fn in_small_letters(&self) -> Self {
         match self {
             Self::Service(name) => Self::Service(name.in_small_letters()),
@@ -178,17 +180,15 @@ impl fmt::Display for Party {
     }
 }
 
-/// What an intention or a permission says.
+/// The action of an intention or a permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Action {
-    /// It must not be.
     Deny,
-    /// It may be.
     Allow,
 }
 
 impl Action {
-    /// Consul's word.
+    /// Returns Consul's name for the action.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Deny => "deny",
@@ -196,7 +196,7 @@ impl Action {
         }
     }
 
-    /// Consul's word in reasons.
+    /// Returns the uppercase name that Consul uses in authorization reasons.
     pub(super) const fn as_capitals(self) -> &'static str {
         match self {
             Self::Deny => "DENY",
@@ -204,7 +204,6 @@ impl Action {
         }
     }
 
-    /// Whether it is `allow`.
     pub const fn is_allow(self) -> bool {
         matches!(self, Self::Allow)
     }
@@ -216,39 +215,39 @@ impl fmt::Display for Action {
     }
 }
 
-/// What holds between source and destination.
+/// The rule that an intention applies to traffic from its source to its destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
-    /// For every connection.
+    /// One action for every connection (L4).
     Action(Action),
-    /// For each HTTP request what the first permission that fits it says. Never empty.
+    /// L7 permissions. The first one that matches an HTTP request decides. The list is never empty.
     Permissions(Vec<Permission>),
 }
 
-/// What an intention is called where only a key of fixed size fits: in histories, and in cursors of those who follow the table.
+/// A fixed-size key for an intention, used in change histories and replication cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IntentionKey(pub Uuid);
 
 impl IntentionKey {
-    /// The key of the row of this destination and source.
+    /// Computes the key of the intention for `destination` and `source`.
     pub fn of(destination: &Party, source: &Party) -> Self {
         Self(tagged(b"carrack intention v1\0", &[destination.as_str(), source.as_str()]))
     }
 }
 
-/// What a destination is called where only a key of fixed size fits: in [`WatchKey::IntentionsOf`](crate::WatchKey). Two
-/// destinations with one key would be woken together, and nothing more.
+/// A fixed-size key for a destination, used in [`WatchKey::IntentionsOf`](crate::WatchKey). A hash collision would only
+/// wake the watchers of both destinations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DestinationKey(pub Uuid);
 
 impl DestinationKey {
-    /// The key of this destination.
     pub fn of(destination: &Name) -> Self {
         Self(tagged(b"carrack intention destination v1\0", &[destination.as_str()]))
     }
 }
 
-/// The first half of SHA-256 over a domain tag and names, none of which contains a zero byte.
+/// Returns the first 128 bits of the SHA-256 of a domain separation tag and `names`. The names must not contain a zero
+/// byte.
 fn tagged(tag: &[u8], names: &[&str]) -> Uuid {
     let mut hash = Sha256::new().chain_update(tag);
     for name in names {
@@ -260,40 +259,33 @@ fn tagged(tag: &[u8], names: &[&str]) -> Uuid {
     Uuid::from_bytes(half)
 }
 
-/// An intention: one source of one destination. There is at most one for both.
+/// The rule for traffic from one source to one destination. Each pair has at most one intention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intention {
-    /// Who is reached.
     pub destination: Party,
-    /// Who reaches.
     pub source: Party,
-    /// What holds.
     pub effect: Effect,
-    /// What a request's JWT must say, whatever it allows. It is the same in each row of a destination.
+    /// The JWT requirement that every allowed request must meet. It is the same in all intentions of a destination.
     pub jwt: Option<JwtRequirement>,
-    /// What it is for.
     pub description: String,
-    /// Whatever its writer wants to find again. That of a config entry stands in each of its rows.
+    /// Arbitrary user-defined metadata. A config entry's metadata is copied into each of its intentions.
     pub meta: BTreeMap<String, String>,
-    /// The id of one that was made by Consul's deprecated API.
+    /// The ID of an intention that was created through Consul's deprecated API.
     pub legacy_id: Option<Uuid>,
-    /// When it was made: set by apply.
+    /// Set by the state machine.
     pub created_at: Timestamp,
-    /// When it was changed last: set by apply.
+    /// Set by the state machine.
     pub updated_at: Timestamp,
-    /// The entry that made it.
     pub created: Revision,
-    /// The entry that changed it last.
     pub modified: Revision,
 }
 
 impl Intention {
-    /// Its key.
     pub fn key(&self) -> IntentionKey {
         IntentionKey::of(&self.destination, &self.source)
     }
 
-    /// Its permissions; none: it is an action.
+    /// Returns the L7 permissions, or an empty slice if the intention has a plain action.
     pub fn permissions(&self) -> &[Permission] {
         match &self.effect {
             Effect::Action(_) => &[],
@@ -301,13 +293,13 @@ impl Intention {
         }
     }
 
-    /// Whether it is about this source and this destination.
+    /// Returns whether the intention matches both `source` and `destination`.
     pub fn is_about(&self, source: &Source<'_>, destination: &Name) -> bool {
         source.is_in(&self.source) && self.destination.is_destination(destination)
     }
 }
 
-/// As Consul writes it in reasons.
+/// Formats the intention as Consul does in authorization reasons.
 impl fmt::Display for Intention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (source, destination, precedence) = (&self.source, &self.destination, self.precedence());

@@ -1,14 +1,17 @@
-//! The ways in which servers interpret the path and the host of a request. A rule that holds for only one of them could be bypassed.
+//! The different ways in which HTTP servers interpret the path and host of a request. A rule that covered only one
+//! interpretation could be bypassed.
 
 use std::collections::BTreeSet;
 
 use super::canonical::{Ambiguous, canonical_path, unescape};
 
-/// The canonical path first, then every other path that a server may resolve the request to. There are at most 48.
+/// Returns the canonical path, followed by every other path that a server may resolve the request to. There are at most
+/// 48.
 ///
-/// Servers differ in what `;` means: it is part of the name, starts a parameter of the segment (servlet containers), or starts the query
-/// (Fastify). They also differ in whether `//` is merged before or after `..` is resolved, and in whether a final dot segment
-/// leaves a trailing slash. A proxy in front may have decoded or normalized the path already.
+/// Servers differ in what `;` means: it is part of the name, starts a parameter of the segment (servlet containers), or
+/// starts the query (Fastify). They also differ in whether `//` is merged before or after `..` is resolved, and in
+/// whether a final dot segment leaves a trailing slash. A proxy in front may have decoded or normalized the path
+/// already.
 pub(super) fn path_readings(path: &str) -> Result<Vec<String>, Ambiguous> {
     let canonical = canonical_path(path)?;
     let decoded = unescape(path)?;
@@ -36,7 +39,7 @@ fn before_semicolon(text: &str) -> &str {
     text.split_once(';').map_or(text, |(before, _)| before)
 }
 
-/// RFC 3986 section 5.2.4, in which `..` also removes an empty segment.
+/// Resolves dot segments as in RFC 3986 section 5.2.4, where `..` also removes an empty segment.
 fn resolve_dot_segments(path: &str) -> String {
     let mut kept = Vec::new();
     let mut segments = path.split('/').skip(1).peekable();
@@ -53,7 +56,8 @@ fn resolve_dot_segments(path: &str) -> String {
     format!("/{}", kept.join("/"))
 }
 
-/// The spellings of a `Host` value that select the same virtual host: servers ignore letter case, the port and a trailing dot.
+/// Returns the spellings of a `Host` value that select the same virtual host. Servers ignore case, the port and a
+/// trailing dot.
 pub(super) fn host_readings(host: &str) -> [String; 4] {
     let lowercase = host.to_ascii_lowercase();
     let is_port = |(_, port): &(&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());

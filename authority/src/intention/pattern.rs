@@ -1,5 +1,5 @@
-//! Regular expressions of permissions. They are checked when they are written, stored as text, compiled when they are first needed,
-//! and run in time linear in what they look at.
+//! The regular expressions in L7 permissions. They are validated on write, stored as text, and compiled on first use.
+//! Matching takes time linear in the input length.
 
 use std::{
     fmt,
@@ -9,43 +9,45 @@ use std::{
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The most bytes of a compiled expression, and of what it remembers as it runs, each. A class repeated a thousand times is above it.
+/// Size limit for a compiled expression and, separately, for its DFA cache. A character class repeated 1,000 times
+/// exceeds it.
 const COMPILED_BYTES_MAX: usize = 64 * 1024;
 
-/// A regular expression that must fit the whole text. Bytes, not characters: paths and headers are ASCII.
+/// A regular expression that must match the whole input. It matches bytes rather than Unicode characters, because paths
+/// and headers are ASCII.
 #[derive(Clone)]
 pub struct Pattern {
     text: Arc<str>,
-    /// `None`: this build does not take it.
+    /// The compiled expression, or `None` if this build cannot compile it.
     compiled: OnceLock<Option<Regex>>,
 }
 
 impl Pattern {
-    /// The pattern of this text, unchecked.
+    /// Creates a pattern without validating it.
     pub fn new(text: &str) -> Self {
         Self { text: text.into(), compiled: OnceLock::new() }
     }
 
-    /// The text as it was written.
+    /// Returns the pattern's source text.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// Why it is no expression that is taken.
+    /// Checks that the pattern compiles, and returns the error message if it does not.
     pub fn check(&self) -> Result<(), String> {
         compile(&self.text).map(|_| ()).map_err(|error| match error {
-            regex::Error::CompiledTooBig(_) => format!("it needs more than {COMPILED_BYTES_MAX} bytes when compiled"),
-            // The last line says what is wrong; those before draw where.
+            regex::Error::CompiledTooBig(_) => format!("the compiled expression needs more than {COMPILED_BYTES_MAX} bytes"),
+            // The last line describes the error. The lines before it only mark the position.
             error => error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned(),
         })
     }
 
-    /// Whether this build takes the expression.
+    /// Returns whether this build can compile the pattern.
     pub fn is_taken(&self) -> bool {
         self.compiled().is_some()
     }
 
-    /// Whether the whole text fits; `None` if this build does not take the expression.
+    /// Returns whether the whole of `text` matches, or `None` if this build cannot compile the pattern.
     pub fn fits(&self, text: &str) -> Option<bool> {
         self.compiled().map(|regex| regex.is_match(text.as_bytes()))
     }
@@ -56,7 +58,7 @@ impl Pattern {
 }
 
 fn compile(text: &str) -> Result<Regex, regex::Error> {
-    // By itself first: `a)|(b` would otherwise close the group around it and leave the anchors.
+    // Compile the bare pattern first. Otherwise `a)|(b` would close the surrounding group and escape the anchors.
     build(text)?;
     build(&format!(r"\A(?:{text})\z"))
 }

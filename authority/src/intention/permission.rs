@@ -1,105 +1,90 @@
-//! Permissions: what of HTTP requests is allowed or denied. Which requests a permission fits is decided on their canonical form.
+//! L7 permissions, which allow or deny HTTP requests. A permission is matched against the canonical form of a request.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Pattern};
 
-/// What holds for the requests that it fits.
+/// A rule that allows or denies the HTTP requests that it matches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
-    /// What holds.
     pub action: Action,
-    /// Of the path.
     pub path: PathTest,
-    /// Of the headers: each of them.
+    /// Header matchers, all of which must match.
     pub headers: Vec<HeaderTest>,
-    /// The methods that it is about; empty: all.
+    /// The matching methods. An empty list matches all methods.
     pub methods: Vec<Method>,
-    /// Of the request's JWT.
     pub jwt: Option<JwtRequirement>,
 }
 
-/// What a path must be, in its canonical form.
+/// A condition on the canonical form of a request's path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathTest {
-    /// Whatever it is.
     Any,
-    /// This.
     Exact(String),
-    /// It begins so.
     Prefix(String),
-    /// The whole of it fits this.
+    /// A regular expression that must match the whole path.
     Regex(Pattern),
 }
 
-/// What a header must be.
+/// A condition on one request header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderTest {
-    /// Its name, as it was written; letter case does not matter.
+    /// The header name as submitted. It is compared case-insensitively.
     pub name: String,
-    /// Its value.
     pub value: ValueTest,
-    /// Whether it must be otherwise.
+    /// Whether to negate the match.
     pub is_inverted: bool,
-    /// Whether the case of ASCII letters in the value does not matter.
+    /// Whether the value is compared without regard to ASCII case.
     pub ignores_case: bool,
 }
 
-/// What a header's value must be.
+/// A condition on a header's value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueTest {
-    /// Whatever it is.
+    /// Matches any value, as long as the header is present.
     Present,
-    /// This.
     Exact(String),
-    /// It begins so.
     Prefix(String),
-    /// It ends so.
     Suffix(String),
-    /// This is somewhere in it.
     Contains(String),
-    /// The whole of it fits this.
+    /// A regular expression that must match the whole value.
     Regex(Pattern),
 }
 
-/// What the JWT of a request must say: one of these providers vouches for it.
+/// A requirement that a request carries a JWT verified by one of the listed providers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JwtRequirement {
-    /// The providers.
     pub providers: Vec<JwtProvider>,
 }
 
-/// A provider that vouches for a JWT.
+/// A JWT provider that a requirement accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JwtProvider {
-    /// Its name.
     pub name: String,
-    /// What the JWT must say beside that: all of it.
+    /// The claims that the JWT must also contain. All of them must match.
     pub claims: Vec<ClaimTest>,
 }
 
-/// A claim with a value.
+/// A claim that a JWT must contain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimTest {
-    /// The names on the way to it.
+    /// The keys that lead to the claim in the JWT's payload.
     pub path: Vec<String>,
-    /// What it must be, or what must be in the list that it is.
+    /// The required value. If the claim is a list, the list must contain this value.
     pub value: String,
 }
 
 macro_rules! methods {
     ($($name:ident = $text:literal,)*) => {
-        /// A method that a permission may name: those of RFC 9110 and `PATCH`.
+        /// An HTTP method that a permission can match: the methods of RFC 9110, and `PATCH`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Method {
             $(#[doc = concat!("`", $text, "`")] $name,)*
         }
 
         impl Method {
-            /// Every method.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// Its name.
             pub const fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)*
@@ -122,7 +107,7 @@ methods! {
 }
 
 impl Method {
-    /// The method of this name.
+    /// Looks up a method by its uppercase name.
     pub fn of(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|method| method.as_str() == name)
     }

@@ -1,10 +1,10 @@
-//! Which of several intentions comes first: Consul's table.
+//! The precedence of intentions, following Consul's precedence table.
 
 use std::cmp::Reverse;
 
 use super::{Intention, Party};
 
-/// The precedence of an intention: the more exact its destination, then its source, the higher.
+/// Computes an intention's precedence. A more specific destination ranks higher, followed by a more specific source.
 const fn precedence(destination: &Party, source: &Party) -> u8 {
     3 * exactness(destination) + exactness(source) + 1
 }
@@ -18,12 +18,13 @@ const fn exactness(party: &Party) -> u8 {
 }
 
 impl Intention {
-    /// Its precedence: the highest among those that are about source and destination decides.
+    /// Returns the intention's precedence. Among the intentions that match a source and destination, the highest
+    /// precedence wins.
     pub const fn precedence(&self) -> u8 {
         precedence(&self.destination, &self.source)
     }
 
-    /// By this intentions are sorted: those of higher precedence first, then by the names of source and destination.
+    /// Returns the sort key for intentions: descending precedence, then source name, then destination name.
     pub fn order(&self) -> (Reverse<u8>, &str, &str) {
         (Reverse(self.precedence()), self.source.as_str(), self.destination.as_str())
     }

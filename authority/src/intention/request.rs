@@ -1,5 +1,5 @@
-//! HTTP requests in the form in which permissions look at them. One that can be read in two ways is denied wherever a permission would
-//! have to look at it.
+//! Normalizes HTTP requests for matching against L7 permissions. An ambiguous request is denied whenever a permission
+//! would have to inspect it.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,25 @@ pub(super) const HOST: &str = "host";
 /// The name of [`HOST`] in HTTP/2 and HTTP/3. Envoy uses it for HTTP/1.1 requests too.
 const AUTHORITY: &str = ":authority";
 
-/// A request in its canonical form, with what its verified JWTs say.
+/// An HTTP request in canonical form, with the claims of its verified JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     parts: Result<Parts, Ambiguous>,
     claims: VerifiedClaims,
 }
 
-/// What permissions look at.
+/// The parts of a request that permissions match on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parts {
     pub(super) method: String,
-    /// Every reading of the path, the canonical one first.
+    /// Every interpretation of the path, starting with the canonical one.
     pub(super) paths: Vec<String>,
     headers: BTreeMap<String, Vec<String>>,
 }
 
 impl Request {
-    /// A request with its method, its target in origin form (`/path?query`), its headers as they came, and what its JWTs say.
+    /// Creates a request from its method, its target in origin form (`/path?query`), its raw headers, and its verified
+    /// JWT claims.
     pub fn new<'a>(
         method: &str,
         target: &str,
@@ -58,7 +59,7 @@ impl Parts {
         headers: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, Ambiguous> {
         if !is_token(method) {
-            return Err(ambiguous("method", method, "is no token"));
+            return Err(ambiguous("method", method, "is not a valid HTTP token"));
         }
         let paths = path_readings(target.split_once('?').map_or(target, |(path, _)| path))?;
         let mut parts = Self { method: method.to_ascii_uppercase(), paths, headers: BTreeMap::new() };
@@ -71,7 +72,7 @@ impl Parts {
                 Some(_) => name,
             };
             if !is_token(name) {
-                return Err(ambiguous("header name", name, "is no token"));
+                return Err(ambiguous("header name", name, "is not a valid HTTP token"));
             }
             if value.chars().any(|character| character.is_control() && character != '\t') {
                 return Err(ambiguous("header value", value, "has a control character"));
@@ -86,7 +87,7 @@ impl Parts {
         Ok(parts)
     }
 
-    /// The values of a header, in their order, whatever the case of its name.
+    /// Returns the values of a header in order. The name is case-insensitive.
     pub(super) fn header(&self, name: &str) -> &[String] {
         self.headers.get(&name.to_ascii_lowercase()).map(Vec::as_slice).unwrap_or_default()
     }

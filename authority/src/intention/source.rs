@@ -1,5 +1,6 @@
-//! The source of a connection: one of our services, or an identity that intentions name by its full SPIFFE ID. The latter are Kubernetes
-//! service accounts (Istio's proxies) and identities of federated trust domains. No wildcard and no default policy admits them.
+//! The source of a connection: either a local service, or an identity that intentions name by its full SPIFFE ID. Full
+//! IDs are used for Kubernetes service accounts (Istio proxies) and for identities in federated trust domains. Neither
+//! a wildcard nor the default policy allows a source with a full ID.
 
 use std::sync::Arc;
 
@@ -8,23 +9,23 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use super::{Action, DefaultPolicy, Party};
 use crate::spiffe::{Name, SpiffeId, SpiffePath};
 
-/// How the full id of an identity begins.
+/// The prefix of a full SPIFFE ID.
 pub(super) const SCHEME: &str = "spiffe://";
-/// Why the full ID of one of our own services is not a valid source.
+/// The error message for an intention source that is the full SPIFFE ID of a local service.
 pub const OWN_FULL_ID: &str =
-    "in this trust domain, only a service account is named by its full ID: write a service by its name alone";
+    "in the local trust domain, only a service account can be named by its full SPIFFE ID: use the plain service name instead";
 
-/// The full id of a service account: `spiffe://<trust domain>/ns/<namespace>/sa/<account>`.
+/// The full SPIFFE ID of a Kubernetes service account: `spiffe://<trust domain>/ns/<namespace>/sa/<account>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Account(Arc<str>);
 
 impl Account {
-    /// The account behind an id, if it is one of an account.
+    /// Converts a SPIFFE ID. Returns `None` if it does not identify a service account.
     pub fn of(id: &SpiffeId) -> Option<Self> {
         matches!(id.path, SpiffePath::Account { .. }).then(|| Self(id.to_string().into()))
     }
 
-    /// The full id.
+    /// Returns the full SPIFFE ID.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -33,16 +34,16 @@ impl Account {
 impl<'de> Deserialize<'de> for Account {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let id: SpiffeId = Arc::<str>::deserialize(deserializer)?.parse().map_err(D::Error::custom)?;
-        Self::of(&id).ok_or_else(|| D::Error::custom("the SPIFFE ID is not that of a service account"))
+        Self::of(&id).ok_or_else(|| D::Error::custom("the SPIFFE ID does not identify a service account"))
     }
 }
 
-/// Who reaches.
+/// The client side of a connection, as intentions identify it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source<'a> {
-    /// A service.
+    /// A service in the local trust domain.
     Service(&'a Name),
-    /// An identity that is named by its full ID.
+    /// An identity that is named by its full SPIFFE ID.
     FullId(Party),
 }
 
@@ -53,7 +54,7 @@ impl<'a> From<&'a Name> for Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// The one that a party is; `None`: it stands for several.
+    /// Converts a party to a source. Returns `None` for a wildcard.
     pub fn of_party(party: &'a Party) -> Option<Self> {
         match party {
             Party::Service(name) => Some(Self::Service(name)),
@@ -62,7 +63,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// What holds for it where no intention decides. What is allowed by default is allowed to services.
+    /// Returns the policy for this source if no intention matches. A default of allow applies only to local services.
     pub const fn default(&self, default: DefaultPolicy) -> DefaultPolicy {
         match self {
             Self::Service(_) => default,
@@ -70,7 +71,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// All that stands for it as a source, in the order of precedence.
+    /// Returns the parties that match this source, in order of precedence.
     pub(super) fn parties(&self) -> impl Iterator<Item = Party> + Clone + use<> {
         let parties = match self {
             Self::Service(name) => Party::about(name).map(Some),
@@ -79,7 +80,7 @@ impl<'a> Source<'a> {
         parties.into_iter().flatten()
     }
 
-    /// Whether this party stands for it.
+    /// Returns whether `party` matches this source.
     pub(super) fn is_in(&self, party: &Party) -> bool {
         match self {
             Self::Service(name) => party.contains(name),

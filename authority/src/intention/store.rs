@@ -1,7 +1,8 @@
-//! The intentions of a datacenter and the ways to find them. What is asked of a destination costs what that destination has.
+//! Indexed storage for a datacenter's intentions. The cost of a query for one destination depends only on that
+//! destination's intentions.
 //!
-//! Destinations that differ in letter case alone are one for whoever decides, reads or writes. Those of before are under two names until
-//! the leader has merged them, so each name has a place of its own here.
+//! Destinations are case-insensitive for authorization, reads and writes. Older releases could store one destination
+//! under several spellings, so each spelling has its own entry until the leader merges them.
 
 use std::{iter, ops::Bound, sync::Arc};
 
@@ -11,19 +12,19 @@ use uuid::Uuid;
 use super::{Intention, IntentionKey, Party, Source};
 use crate::spiffe::Name;
 
-/// Intentions. Cloning is cheap: the maps are persistent.
+/// All intentions of a datacenter. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct Intentions {
-    /// No destination is empty.
+    /// Contains only destinations that have at least one intention.
     by_destination: OrdMap<Party, Destination>,
-    /// The destinations with capital letters, by their names without.
+    /// The destinations that contain uppercase letters, indexed by their lowercase form.
     capitals: OrdMap<Party, OrdSet<Party>>,
     destinations_of: OrdMap<Party, OrdSet<Party>>,
     by_key: OrdMap<IntentionKey, Arc<Intention>>,
     by_legacy_id: OrdMap<Uuid, IntentionKey>,
 }
 
-/// What is about one destination.
+/// The intentions of one destination.
 #[derive(Clone, Debug, Default)]
 struct Destination {
     by_source: OrdMap<Party, Arc<Intention>>,
@@ -85,84 +86,85 @@ impl Intentions {
         }
     }
 
-    /// Every name under which this destination may be here: without capital letters first, then those with some.
+    /// Returns every spelling under which `destination` may be stored, starting with the lowercase one.
     fn names_of<'a>(&'a self, destination: &Party) -> impl Iterator<Item = Party> + Clone + use<'a> {
         let small = destination.in_small_letters();
         let others = self.capitals.get(&small).into_iter().flatten().cloned();
         iter::once(small).chain(others)
     }
 
-    /// The name under which this destination is here, or will be: its own unless it is there under another one alone.
+    /// Returns the spelling under which `destination` is or will be stored. This is `destination` itself, unless it is
+    /// stored only under another spelling.
     pub fn name_of(&self, destination: &Party) -> Party {
         let is_there = |name: &Party| self.has_destination(name);
         let other = || self.names_of(destination).find(is_there);
         if is_there(destination) { destination.clone() } else { other().unwrap_or_else(|| destination.clone()) }
     }
 
-    /// Whether there is any of this destination, whatever its letter case.
+    /// Returns whether `destination` has any intentions, ignoring case.
     pub fn has_entry(&self, destination: &Party) -> bool {
         self.names_of(destination).any(|name| self.has_destination(&name))
     }
 
-    /// Destinations that are here under several names, each with all of them.
+    /// Returns the spellings of each destination that is stored under more than one.
     pub fn under_several_names(&self) -> impl Iterator<Item = Vec<Party>> {
         let names = self.capitals.keys().map(|small| self.names_of(small).filter(|name| self.has_destination(name)));
         names.map(Iterator::collect).filter(|names: &Vec<Party>| names.len() > 1)
     }
 
-    /// The destinations that are here with capital letters.
+    /// Returns the stored destinations that contain uppercase letters.
     pub(crate) fn with_capitals(&self) -> impl Iterator<Item = &Party> {
         self.capitals.values().flatten()
     }
 
-    /// The one of this destination, whatever its letter case, and this source.
+    /// Returns the intention for `destination` and `source`, ignoring the case of the destination.
     pub fn between(&self, destination: &Party, source: &Party) -> Option<&Arc<Intention>> {
         self.names_of(destination).find_map(|name| self.exact(&name, source))
     }
 
-    /// Those of this destination, whatever its letter case, in the order of precedence: its config entry.
+    /// Returns the intentions in the config entry of `destination`, ignoring case, in order of precedence.
     pub fn of_entry(&self, destination: &Party) -> Vec<&Arc<Intention>> {
         let mut rows: Vec<_> = self.names_of(destination).flat_map(|name| self.of_destination(&name)).collect();
         rows.sort_by(|one, other| one.order().cmp(&other.order()));
         rows
     }
 
-    /// The one of exactly this destination and this source.
+    /// Returns the intention for exactly this spelling of `destination` and `source`.
     pub fn exact(&self, destination: &Party, source: &Party) -> Option<&Arc<Intention>> {
         self.by_destination.get(destination)?.by_source.get(source)
     }
 
-    /// The one of this key.
     pub fn of_key(&self, key: IntentionKey) -> Option<&Arc<Intention>> {
         self.by_key.get(&key)
     }
 
-    /// The one that Consul's deprecated API made under this id.
+    /// Returns the intention that was created with this ID through Consul's deprecated API.
     pub fn of_legacy_id(&self, id: Uuid) -> Option<&Arc<Intention>> {
         self.of_key(*self.by_legacy_id.get(&id)?)
     }
 
-    /// Those of exactly this destination, in the order of precedence.
+    /// Returns the intentions of exactly this spelling of `destination`, in order of precedence.
     pub fn of_destination<'a>(&'a self, destination: &Party) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
         self.by_destination.get(destination).into_iter().flat_map(|found| found.by_source.values())
     }
 
-    /// How many bytes those of exactly this destination have, a few more or less.
+    /// Returns the approximate total size of the intentions of exactly this spelling of `destination`.
     pub fn bytes_of_destination(&self, destination: &Party) -> usize {
         self.by_destination.get(destination).map_or(0, |found| found.bytes)
     }
 
-    /// Whether there is any of exactly this destination.
+    /// Returns whether exactly this spelling of `destination` has any intentions.
     pub fn has_destination(&self, destination: &Party) -> bool {
         self.by_destination.contains_key(destination)
     }
 
-    /// Every destination that has some.
+    /// Returns all destinations that have intentions.
     pub fn destinations(&self) -> impl Iterator<Item = &Party> {
         self.by_destination.keys()
     }
 
-    /// Those that a connection to this service may meet, in the order of precedence: its own, then those of every destination.
+    /// Returns the intentions that can apply to a connection to `destination`, in order of precedence: its own first,
+    /// then those with a wildcard destination.
     pub fn matching_destination<'a>(
         &'a self,
         destination: &Name,
@@ -171,7 +173,7 @@ impl Intentions {
         self.of_entry(&own).into_iter().chain(self.of_destination(&wide)).chain(self.of_destination(&everywhere))
     }
 
-    /// Those that a connection from this service may meet, in the order of precedence.
+    /// Returns the intentions that can apply to a connection from `source`, in order of precedence.
     pub fn matching_source(&self, source: &Source<'_>) -> Vec<&Arc<Intention>> {
         let found = source.parties().flat_map(|source| {
             let destinations = self.destinations_of.get(&source).into_iter().flatten();
@@ -182,8 +184,8 @@ impl Intentions {
         found
     }
 
-    /// Those about both, in the order of precedence: all that [`decide`](super::decide) needs, at most nine for each name under which the
-    /// destination is here.
+    /// Returns the intentions that match both `source` and `destination`, in order of precedence. They are all that
+    /// [`decide`](super::decide) needs, and there are at most nine per stored spelling of the destination.
     pub fn about<'a>(
         &'a self,
         source: &Source<'_>,
@@ -201,18 +203,17 @@ impl Intentions {
         own.chain(wide)
     }
 
-    /// Every one, by destination, each in the order of precedence.
+    /// Returns all intentions, grouped by destination and then in order of precedence.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Intention>> {
         self.by_destination.values().flat_map(|found| found.by_source.values())
     }
 
-    /// Every one after a key, by key.
+    /// Returns the intentions whose keys sort after `key`, in order.
     pub fn after(&self, key: Option<IntentionKey>) -> impl Iterator<Item = &Arc<Intention>> {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_key.range((start, Bound::Unbounded)).map(|(_, intention)| intention)
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.by_key.len()
     }

@@ -1,5 +1,5 @@
-//! What clients write becomes rows here, or is refused in Consul's words where Consul refuses it too. Regular expressions are compiled
-//! here, never when a row is applied.
+//! Validates the intentions that clients submit and converts them to their stored form. Errors use Consul's wording
+//! where Consul rejects the same input. Regular expressions are compiled here, never in the state machine.
 
 use std::{
     cmp::Reverse,
@@ -21,7 +21,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// Why what a client wrote is no intention: a sentence that begins with the field.
+/// A validation error in a submitted intention. The message starts with the name of the field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadIntention(pub String);
@@ -30,13 +30,13 @@ fn bad<T>(text: impl Into<String>) -> Result<T, BadIntention> {
     Err(BadIntention(text.into()))
 }
 
-/// Puts the field before what is wrong with it.
+/// Prefixes a validation error with the name of the field.
 fn at<T>(field: &str, result: Result<T, BadIntention>) -> Result<T, BadIntention> {
     result.map_err(|BadIntention(text)| BadIntention(format!("{field}{text}")))
 }
 
 impl EntryDraft {
-    /// The rows of the entry, in the order of precedence.
+    /// Validates the config entry and returns its intentions in order of precedence.
     pub fn verify(mut self) -> Result<Vec<Intention>, BadIntention> {
         if self.name.is_empty() {
             return bad("Name is required");
@@ -48,7 +48,7 @@ impl EntryDraft {
         if self.sources.is_empty() {
             return bad("At least one source is required");
         }
-        // As Consul numbers them in what follows.
+        // Sort as Consul does, so that the indexes in error messages match Consul's.
         self.sources.sort_by_key(|source| source.name == WILDCARD);
         let mut seen = BTreeSet::new();
         let mut rows = Vec::new();
@@ -60,14 +60,13 @@ impl EntryDraft {
             }
             rows.push(row);
         }
-        // Within one precedence they stay as they were written.
+        // The sort is stable, so sources of equal precedence keep their submitted order.
         rows.sort_by_key(|row| Reverse(row.precedence()));
         let bytes: usize = rows.iter().map(Intention::bytes).sum();
         let most = bounds::SERVICE_INTENTIONS_BYTES_MAX;
         if bytes > most {
             return bad(format!(
-                "Sources have {bytes} bytes, at most {most} are allowed in one write: each source counts {} bytes, its destination's name \
-                 and the entry's Meta and JWT beside its own texts; write them one by one (PUT /v1/connect/intentions/exact)",
+                "Sources total {bytes} bytes, but at most {most} are allowed in one write; each source counts {} bytes, plus its own fields, the destination's name, and the entry's Meta and JWT; write them one by one (PUT /v1/connect/intentions/exact)",
                 bounds::FIXED_BYTES
             ));
         }
@@ -76,7 +75,7 @@ impl EntryDraft {
 }
 
 impl SourceDraft {
-    /// One row: of this destination alone. Errors begin with `Sources[0]`, as Consul's do.
+    /// Validates this source as a single intention for `destination`. As in Consul, errors start with `Sources[0]`.
     pub fn verify_for(
         &self,
         destination: &str,
@@ -102,7 +101,7 @@ impl SourceDraft {
         if self.name.is_empty() {
             return bad(".Name is required");
         }
-        // Consul's: a source is of its destination's namespace where it names no other.
+        // As in Consul, a source without a namespace inherits its destination's namespace.
         let namespace = if destination.namespace() == WILDCARD { DEFAULT_NAMESPACE } else { destination.namespace() };
         let source = at(".", source_party(&self.name, &self.namespace, namespace))?;
         self.check_unsupported()?;
@@ -137,8 +136,7 @@ impl SourceDraft {
         for (field, value) in [("Peer", &self.peer), ("SamenessGroup", &self.sameness_group)] {
             if !value.is_empty() {
                 return bad(format!(
-                    ".{field} \"{}\" cannot be: carrack has no peers or sameness groups; leave it out, a service of \
-                     another datacenter of the trust domain is named by its name alone",
+                    ".{field} \"{}\" is not supported: carrack has no peers or sameness groups; omit the field, and refer to a service in another datacenter of the trust domain by its name alone",
                     Given::new(value)
                 ));
             }
@@ -219,7 +217,8 @@ impl HttpDraft {
     }
 }
 
-/// A path that no request has after it was brought into its form would decide nothing, and nobody would see it.
+/// Rejects a path that is not in canonical form. Such a path could never match a request, so the rule would silently
+/// have no effect.
 fn check_path(field: &str, path: &str) -> Result<(), BadIntention> {
     if !path.starts_with('/') {
         return bad(format!(".{field} doesn't start with '/': \"{}\"", Given::new(path)));
@@ -227,11 +226,11 @@ fn check_path(field: &str, path: &str) -> Result<(), BadIntention> {
     match canonical_path(path) {
         Ok(form) if form == path => Ok(()),
         Ok(form) => bad(format!(
-            ".{field} \"{}\" fits no request: paths are compared in the form \"{}\"; write it so",
+            ".{field} \"{}\" can never match a request, because request paths are normalized before comparison; use \"{}\" instead",
             Given::new(path),
             Given::new(&form)
         )),
-        Err(error) => bad(format!(".{field} \"{}\" fits no request: {error}", Given::new(path))),
+        Err(error) => bad(format!(".{field} \"{}\" can never match a request: {error}", Given::new(path))),
     }
 }
 
@@ -240,9 +239,9 @@ impl HeaderDraft {
         if self.name.is_empty() {
             return bad(" missing required Name field");
         }
-        // Those of HTTP/2 and 3 begin with a colon, and are not among a request's headers here.
+        // This also rejects HTTP/2 and HTTP/3 pseudo-headers, which start with a colon and are not matched as headers.
         if !is_token(&self.name) {
-            return bad(format!(".Name \"{}\" is no name of a header", Given::new(&self.name)));
+            return bad(format!(".Name \"{}\" is not a valid HTTP header name", Given::new(&self.name)));
         }
         let (name, is_inverted, ignores_case) = (self.name.clone(), self.invert, self.ignore_case);
         let value = self.value()?;
@@ -282,7 +281,7 @@ fn pattern(field: &str, text: &str) -> Result<Pattern, BadIntention> {
     let pattern = Pattern::new(text);
     match pattern.check() {
         Ok(()) => Ok(pattern),
-        Err(error) => bad(format!("{field} \"{}\" is no regular expression that is taken: {error}", Given::new(text))),
+        Err(error) => bad(format!("{field} \"{}\" is not a supported regular expression: {error}", Given::new(text))),
     }
 }
 
@@ -290,7 +289,7 @@ fn action(text: &str) -> Option<Action> {
     [Action::Allow, Action::Deny].into_iter().find(|action| action.as_str() == text)
 }
 
-/// A source may also be a full SPIFFE ID. The state machine checks its trust domain.
+/// Parses a source, which may also be a full SPIFFE ID. The state machine checks the ID's trust domain.
 fn source_party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadIntention> {
     if !text.starts_with(SCHEME) {
         return party(text, namespace, otherwise);
@@ -308,16 +307,16 @@ fn source_party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, B
     }
 }
 
-/// `text` may say the namespace too, as people type it: `team-a/web`.
+/// Parses a service name or wildcard. `text` may include the namespace, as in `team-a/web`.
 fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadIntention> {
     if text.starts_with(SCHEME) {
-        return bad("Name: only a source can be a full SPIFFE ID: write the service's name");
+        return bad("Name: only a source can be a full SPIFFE ID: use the service name instead");
     }
     let (in_text, name) = text.split_once('/').map_or((None, text), |(namespace, name)| (Some(namespace), name));
     let namespace = match in_text {
         Some(in_text) if !namespace.is_empty() && !namespace.eq_ignore_ascii_case(in_text) => {
             let (one, other) = (Given::new(in_text), Given::new(namespace));
-            return bad(format!("Name is of the namespace `{one}`, and Namespace is `{other}`: write one of them"));
+            return bad(format!("Name is in the namespace `{one}`, but Namespace is `{other}`: specify only one of them"));
         }
         Some(in_text) => in_text,
         None if namespace.is_empty() => otherwise,
@@ -328,7 +327,7 @@ fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadInten
         return bad("Name: wildcard character '*' cannot be used with partial values");
     }
     if namespace == WILDCARD && name != WILDCARD {
-        return bad("Namespace: the wildcard '*' needs the name '*' too: a service is of one namespace");
+        return bad("Namespace: the wildcard '*' requires Name to be '*' too, because a service belongs to exactly one namespace");
     }
     Party::parse("name", &format!("{namespace}/{name}")).map_err(|error| BadIntention(format!("Name: {error}")))
 }
@@ -337,12 +336,12 @@ fn default_only(field: &str, value: &str) -> Result<(), BadIntention> {
     if matches!(value, "" | DEFAULT_NAMESPACE) {
         return Ok(());
     }
-    bad(format!("{field} \"{}\" cannot be: there is one alone, `{DEFAULT_NAMESPACE}`; leave it out", Given::new(value)))
+    bad(format!("{field} \"{}\" is not supported: the only valid value is `{DEFAULT_NAMESPACE}`; omit the field", Given::new(value)))
 }
 
 fn check_jwt(jwt: &JwtDraft) -> Result<(), BadIntention> {
     if jwt.providers.is_empty() {
-        return bad("JWT has no provider: nobody could meet it");
+        return bad("JWT must list at least one provider, or no request could meet the requirement");
     }
     if jwt.providers.iter().any(|provider| provider.name.is_empty()) {
         return bad("JWT provider name is required");
@@ -374,7 +373,8 @@ fn check_meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), BadInt
     Ok(())
 }
 
-/// What an intention is called in a path or query: `name` of the request's namespace, `namespace/name` or `default/namespace/name`.
+/// Parses a source or destination from a URL path or query. The accepted forms are `name` (in the request's namespace),
+/// `namespace/name` and `default/namespace/name`.
 pub fn party_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
     let parts: Vec<&str> = text.split('/').collect();
     match parts.as_slice() {
@@ -384,21 +384,21 @@ pub fn party_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention
             default_only("Partition", partition)?;
             party(name, namespace, DEFAULT_NAMESPACE)
         }
-        _ => bad(format!("\"{}\" is no service: write its name", Given::new(text))),
+        _ => bad(format!("\"{}\" is not a valid service name: expected NAME or NAMESPACE/NAME", Given::new(text))),
     }
 }
 
-/// The same of a source, which may be a full SPIFFE ID.
+/// Parses a source from a URL path or query. Unlike a destination, it may be a full SPIFFE ID.
 pub fn source_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
     if text.starts_with(SCHEME) { source_party(text, "", namespace.as_str()) } else { party_of_path(text, namespace) }
 }
 
-/// The name of a service, for what is not a wildcard.
+/// Parses a service name from a URL path or query, and rejects wildcards.
 pub fn service_of_path(text: &str, namespace: &Name) -> Result<Name, BadIntention> {
     match party_of_path(text, namespace)? {
         Party::Service(name) => Ok(name),
         Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => {
-            bad("Name: wildcard character '*' cannot be used here: name one service")
+            bad("Name: wildcard character '*' cannot be used here: specify a single service")
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The hash chain over the issuance log: SHA-256 over the head before and an encoding of the record that never changes.
+//! The hash chain over the issuance log. The encoding never changes, and this description suffices to verify the chain.
 //!
-//! `head(n) = SHA-256("carrack issuance v1\0" || head(n-1) || record)`, integers big-endian, texts and byte strings with a
-//! 32-bit length before them; `head(0)` is all zeros. Whoever follows the log checks it with this page alone.
-//! A record with DNS names has `v2` in the place of `v1`, and after it their number in 32 bits and each of them, in their order.
+//! `head(n) = SHA-256("carrack issuance v1\0" || head(n-1) || record)`, and `head(0)` is all zeros. Integers are
+//! big-endian. Strings and byte strings have a 32-bit length prefix. A record with DNS names uses `v2` instead of `v1`,
+//! and is followed by the 32-bit number of names and then by each name, in order.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use sha2::{Digest as _, Sha256};
 use super::record::{Grant, Holder, Issuance, Keeper};
 use crate::{id::Digest, spiffe::Identity, time::Timestamp, x509::dns_name::DnsName};
 
-/// The head before the first record.
+/// The chain head before the first record.
 pub const EMPTY_HEAD: Digest = Digest([0; 32]);
 
-/// The head after a record. `names`: the DNS names of the leaf.
+/// Computes the chain head after one more record. `names` are the leaf's DNS names.
 pub fn link(
     head: &Digest,
     sequence: u64,
@@ -26,19 +26,19 @@ pub fn link(
     Linked { sequence, index, recorded_at, issuance, name: &issuance.identity.to_string(), names }.after(head)
 }
 
-/// What a link covers beside the head before it.
+/// The data that one link of the hash chain covers, in addition to the previous head.
 pub(super) struct Linked<'a> {
     pub(super) sequence: u64,
     pub(super) index: u64,
     pub(super) recorded_at: Timestamp,
     pub(super) issuance: &'a Issuance,
-    /// The identity as text.
+    /// The leaf's identity as text.
     pub(super) name: &'a str,
     pub(super) names: &'a BTreeSet<DnsName>,
 }
 
 impl Linked<'_> {
-    /// The head after it.
+    /// Computes the chain head that results from appending this record to `head`.
     pub(super) fn after(&self, head: &Digest) -> Digest {
         let issuance = self.issuance;
         let mut hash = Sha256::new();
@@ -69,7 +69,7 @@ impl Linked<'_> {
     }
 }
 
-/// 64 bits by which a holder and an identity's text are found together. Another pair may have the same.
+/// Returns a 64-bit lookup hash of a holder and an identity. Collisions are possible.
 pub(super) fn fingerprint(of: &Holder, name: &str) -> u64 {
     let mut hash = Sha256::new();
     holder(&mut hash, of);
@@ -109,7 +109,7 @@ fn bytes(hash: &mut Sha256, value: &[u8]) {
 }
 
 fn length(of: usize) -> [u8; 4] {
-    u32::try_from(of).expect("names and ids are shorter than 4 GiB: each has a bound").to_be_bytes()
+    u32::try_from(of).expect("names and IDs have length limits far below 4 GiB").to_be_bytes()
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
-//! The lookups of the issuance log: from a key to pages, and from a fingerprint to sequences. Both answer candidates: compare
-//! what they lead to.
+//! Indexes for the issuance log, from a key to pages and from a fingerprint to sequence numbers. Both return only
+//! candidates, so the caller must compare the records.
 
 use std::{fmt::Debug, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
-/// The pages that have records with a key. Cloning is cheap.
+/// Maps a key to the pages that contain records with that key. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(super) struct PageIndex<K: Ord>(OrdMap<K, PageSet>);
 
-/// Some pages: most keys are in one.
+/// A set of page numbers, optimized for the common case of one page.
 #[derive(Clone, Debug)]
 enum PageSet {
     One(u64),
@@ -23,8 +23,8 @@ impl<K: Ord> Default for PageIndex<K> {
 }
 
 impl<K: Ord + Clone + Debug> PageIndex<K> {
-    /// Adds a page. Answers the key that is in use, so that equal keys share their memory; a new one is first given to
-    /// `prepare`, with some other key.
+    /// Adds a page for `key`, and returns the stored key so that equal keys can share memory. A new key is first passed
+    /// to `prepare`, together with an arbitrary existing key.
     pub(super) fn insert(&mut self, key: &K, page: u64, prepare: impl FnOnce(K, Option<&K>) -> K) -> K {
         if let Some((key, pages)) = self.0.get_key_value_mut(key) {
             pages.insert(page);
@@ -50,7 +50,7 @@ impl<K: Ord + Clone + Debug> PageIndex<K> {
         }
     }
 
-    /// The pages of a key, in ascending order.
+    /// Returns the pages for `key`, in ascending order.
     pub(super) fn pages_of(&self, key: &K) -> impl Iterator<Item = u64> + use<'_, K> {
         let (one, many) = match self.0.get(key) {
             Some(PageSet::One(page)) => (Some(*page), None),
@@ -72,16 +72,17 @@ impl PageSet {
     }
 }
 
-/// Sequences by 64 bits of what they are looked up by. Cloning is cheap.
+/// Maps a 64-bit fingerprint of a lookup key to sequence numbers. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Fingerprints {
     newest: OrdMap<u64, u64>,
-    /// The older ones where several share a fingerprint: none, unless somebody has searched for such.
+    /// The older entries for fingerprints that collide. It is empty unless someone has deliberately searched for
+    /// collisions.
     older: OrdSet<(u64, u64)>,
 }
 
 impl Fingerprints {
-    /// Adds a sequence, and drops the one that it replaces.
+    /// Adds a sequence number, and removes the one that it replaces.
     pub(super) fn insert(&mut self, fingerprint: u64, sequence: u64, replaced: Option<u64>) {
         let former = self.newest.insert(fingerprint, sequence);
         if let Some(former) = former.filter(|former| Some(*former) != replaced) {
@@ -98,7 +99,7 @@ impl Fingerprints {
         }
     }
 
-    /// The sequences that have this fingerprint.
+    /// Returns the sequence numbers that have this fingerprint.
     pub(super) fn find(&self, fingerprint: u64) -> impl Iterator<Item = u64> + use<'_> {
         let older = (!self.older.is_empty()).then(|| self.older.range((fingerprint, 0)..=(fingerprint, u64::MAX)));
         let older = older.into_iter().flatten().map(|(_, sequence)| *sequence);

@@ -1,4 +1,5 @@
-//! The unexpired records, looked up by sequence, serial, identity, grant, issuer and holder, and the chain's head.
+//! Stores the head of the hash chain and the records of unexpired leaves, indexed by sequence number, serial number,
+//! identity, grant, issuer and holder.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,68 +18,59 @@ use crate::{
     x509::dns_name::DnsName,
 };
 
-/// How many records expire in one entry at least, if so many have ended: more than an entry can add, so that they never pile
-/// up; and few enough that a herd that ends at once does not stall the log.
+/// The number of expired records after which one log entry stops removing more. It exceeds what one entry can add, so
+/// expired records never pile up. It is also small enough that a mass expiry cannot stall the Raft log.
 const EXPIRED_PER_ENTRY: usize = 4096;
 
-/// What is left under one issuer.
+/// Counts of the remaining leaves of one issuer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IssuerCounts {
-    /// Unexpired leaves: prune waits for them.
+    /// The number of unexpired leaves. Pruning a root waits for them to expire.
     pub unexpired: u64,
-    /// Leaves that no newer one supersedes: drain waits for them.
+    /// The number of leaves that no newer leaf has superseded. Draining waits for them to be replaced.
     pub current: u64,
-    /// How many of the current ones are revoked: nobody is to use them.
+    /// The number of current leaves that are revoked, and so are no longer considered in use.
     pub revoked: u64,
-    /// The end of the last unexpired leaf that was recorded under it.
+    /// The latest expiry time among the issuer's recorded leaves.
     pub last_not_after: Timestamp,
 }
 
-/// Why a record of a snapshot is none of this log.
+/// An inconsistency in an issuance record restored from a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadIssuance {
-    /// It lies past the log's length.
-    #[error("the issuance {sequence} is past the log's length {length}")]
+    /// The record's sequence number exceeds the length of the issuance log.
+    #[error("issuance record {sequence} is beyond the end of the issuance log, which has length {length}")]
     PastEnd {
-        /// The record's sequence.
         sequence: u64,
-        /// The log's length.
         length: u64,
     },
-    /// It does not come after the one before it.
-    #[error("the issuance {sequence} follows the issuance {former}")]
+    /// The record's sequence number is not greater than that of the previous record.
+    #[error("issuance record {sequence} is out of order: it comes after record {former}")]
     OutOfOrder {
-        /// The record's sequence.
         sequence: u64,
-        /// The sequence before it.
+        /// The sequence number of the previous record.
         former: u64,
     },
-    /// Its serial is another record's.
-    #[error("the issuances {former} and {sequence} have the same serial {serial}")]
+    /// Two records have the same serial number.
+    #[error("issuance records {former} and {sequence} have the same serial number {serial}")]
     SerialTwice {
-        /// The serial.
         serial: Serial,
-        /// The record's sequence.
         sequence: u64,
-        /// The other record's.
+        /// The sequence number of the earlier record.
         former: u64,
     },
-    /// Its hash does not follow from its content and the hash before it.
-    #[error("the issuance {sequence} breaks the hash chain: it has {found}, its content gives {computed}")]
+    /// The record's hash does not match its content and the previous hash.
+    #[error("issuance record {sequence} breaks the hash chain: the stored hash is {found}, but the computed hash is {computed}")]
     BrokenChain {
-        /// The record's sequence.
         sequence: u64,
-        /// The hash it has.
         found: Digest,
-        /// The hash of its content.
         computed: Digest,
     },
-    /// It is superseded by what can be no later leaf, or shares its holder and identity with another current one.
-    #[error("the issuance {sequence} is no successor or predecessor of the issuance {other}")]
+    /// The record is superseded by an impossible sequence number, or another current record has the same holder and
+    /// identity.
+    #[error("issuance records {sequence} and {other} are inconsistent about which one supersedes the other")]
     BadSuccession {
-        /// The record's sequence.
         sequence: u64,
-        /// The sequence of the other one.
         other: u64,
     },
 }
@@ -89,21 +81,21 @@ pub struct IssuanceLog {
     head: Digest,
     length: u64,
     records: Pages,
-    /// By the first 64 bits of each serial.
+    /// Indexed by the first 64 bits of the serial number.
     by_serial: Fingerprints,
     by_identity: PageIndex<Arc<Identity>>,
     by_grant: PageIndex<Arc<Grant>>,
-    /// How many unexpired records each grant has.
+    /// The number of unexpired records per grant.
     counts_of_grants: OrdMap<Arc<Grant>, u64>,
     by_issuer: PageIndex<KeyId>,
-    /// The earliest end in each page, and the page.
+    /// Pairs of a page's earliest expiry time and the page number.
     by_end: OrdSet<(Timestamp, u64)>,
-    /// The current records, by the fingerprint of holder and identity.
+    /// The records that are not superseded, indexed by the fingerprint of their holder and identity.
     current: Fingerprints,
     counts: OrdMap<KeyId, IssuerCounts>,
-    /// The current records whose leaves are revoked.
+    /// The sequence numbers of current records whose leaves are revoked.
     revoked: OrdSet<u64>,
-    /// The DNS names of the leaves that have some, by sequence.
+    /// The DNS names of the leaves that have any, by sequence number.
     names: OrdMap<u64, Arc<BTreeSet<DnsName>>>,
 }
 
@@ -114,7 +106,7 @@ impl Default for IssuanceLog {
 }
 
 impl IssuanceLog {
-    /// The log with this head and length and no unexpired record: where a snapshot's records are put back.
+    /// Creates a log with the given head and length but no records, ready to restore records from a snapshot.
     pub(crate) fn at(head: Digest, length: u64) -> Self {
         Self {
             head,
@@ -133,7 +125,8 @@ impl IssuanceLog {
         }
     }
 
-    /// Appends a leaf that was decided to be recorded, with its DNS names, and supersedes the holder's former one.
+    /// Appends an already validated leaf with its DNS names, and supersedes the holder's previous leaf for the same
+    /// identity.
     pub(crate) fn append(&mut self, index: u64, now: Timestamp, issuance: &Issuance, names: &BTreeSet<DnsName>) -> u64 {
         let sequence = self.length + 1;
         let name = issuance.identity.to_string();
@@ -147,7 +140,7 @@ impl IssuanceLog {
             issuance.holder = holder;
         }
         if !names.is_empty() {
-            // Those of the former leaf, if they are the same: they rarely change.
+            // DNS names rarely change, so share the previous leaf's set if it is equal.
             let known = former.and_then(|former| self.names.get(&former)).filter(|known| ***known == *names).cloned();
             self.names.insert(sequence, known.unwrap_or_else(|| Arc::new(names.clone())));
         }
@@ -156,8 +149,8 @@ impl IssuanceLog {
         sequence
     }
 
-    /// Puts a record of a snapshot back; they come in ascending order.
-    /// `holders` has those of the records before, so that equal ones share their memory.
+    /// Restores one record from a snapshot. Records must arrive in ascending order. `holders` interns the holders of
+    /// earlier records, so that equal holders share memory.
     pub(crate) fn restore(
         &mut self,
         mut record: IssuanceRecord,
@@ -176,12 +169,13 @@ impl IssuanceLog {
         Ok(())
     }
 
-    /// Puts the DNS names of a leaf of a snapshot back, before its record. Answers whether there were some.
+    /// Restores a leaf's DNS names from a snapshot, before the leaf's record. Returns whether the leaf already had
+    /// names.
     pub(crate) fn restore_names(&mut self, sequence: u64, names: BTreeSet<DnsName>) -> bool {
         self.names.insert(sequence, Arc::new(names)).is_some()
     }
 
-    /// A leaf with DNS names that has no record.
+    /// Returns the sequence number of a leaf that has DNS names but no record, if there is one.
     pub(crate) fn names_without_record(&self) -> Option<u64> {
         self.names.keys().copied().find(|sequence| self.records.find(*sequence).is_none())
     }
@@ -204,7 +198,8 @@ impl IssuanceLog {
         }
     }
 
-    /// The hash is checked where the one before it is known: the first record's, and each that follows its predecessor.
+    /// Verifies a record's hash if the previous hash is known, which is true of the first record and of any record that
+    /// directly follows its predecessor.
     fn check_hash(&self, record: &IssuanceRecord, name: &str) -> Result<(), BadIssuance> {
         let IssuanceRecord { issuance, sequence, recorded_at, index, hash: found, .. } = record;
         let (sequence, found) = (*sequence, *found);
@@ -233,7 +228,7 @@ impl IssuanceLog {
         bad.map_or(Ok(()), |other| Err(BadIssuance::BadSuccession { sequence, other }))
     }
 
-    /// Puts a record, new or from a snapshot, after all others and into the lookups.
+    /// Appends a new or restored record and adds it to the indexes.
     fn insert(&mut self, mut record: IssuanceRecord, fingerprint: u64, former: Option<u64>) {
         let (sequence, page) = (record.sequence, page_of(record.sequence));
         let is_current = record.superseded_by.is_none();
@@ -258,14 +253,15 @@ impl IssuanceLog {
         }
     }
 
-    /// Makes the names findable, and shares them with the records that have the same: they repeat in most.
+    /// Indexes the record's identity and grant. Most records repeat these values, so they are interned.
     fn index_names(&mut self, issuance: &mut Issuance, page: u64) {
         issuance.identity = self.by_identity.insert(&issuance.identity, page, with_shared_names);
         issuance.grant = self.by_grant.insert(&issuance.grant, page, |grant, _| grant);
         *self.counts_of_grants.entry(issuance.grant.clone()).or_default() += 1;
     }
 
-    /// Forgets the records that ended before `now`; the head stays. Answers whether any went.
+    /// Removes the records that expired before `now`, without changing the chain head. Returns whether any were
+    /// removed.
     pub(crate) fn expire(&mut self, now: Timestamp) -> bool {
         let mut expired = 0;
         while expired < EXPIRED_PER_ENTRY
@@ -325,7 +321,7 @@ impl IssuanceLog {
         counts.revoked -= u64::from(self.revoked.remove(&former).is_some());
     }
 
-    /// Notes that a leaf is revoked: nothing waits for its holder any more.
+    /// Marks a leaf as revoked, so that draining no longer waits for its holder.
     pub(crate) fn note_revoked(&mut self, serial: &Serial) {
         let current = self.find(serial).filter(|record| record.superseded_by.is_none());
         let Some((sequence, issuer)) = current.map(|record| (record.sequence, record.issuance.issuer)) else { return };
@@ -334,7 +330,8 @@ impl IssuanceLog {
         }
     }
 
-    /// Notes that a revocation has ended: a leaf that has not is in use again. Servers that restore a snapshot know nothing of that revocation.
+    /// Clears the revoked mark when a revocation expires, so an unexpired leaf counts as in use again. This keeps the
+    /// counts equal to those of servers that restore a snapshot, which never see the expired revocation.
     pub(crate) fn note_revocation_ended(&mut self, serial: &Serial) {
         let found = self.find(serial).map(|record| (record.sequence, record.issuance.issuer));
         if let Some((_, issuer)) = found.filter(|(sequence, _)| self.revoked.remove(sequence).is_some()) {
@@ -342,13 +339,13 @@ impl IssuanceLog {
         }
     }
 
-    /// Whether a leaf is in use as far as anybody knows: no newer one supersedes it, and it is not revoked.
+    /// Returns whether a leaf is presumed to be in use: it is neither superseded nor revoked.
     pub fn is_in_use(&self, record: &IssuanceRecord) -> bool {
         record.superseded_by.is_none() && !self.revoked.contains(&record.sequence)
     }
 
-    /// The holder in the memory of another record: of the one it supersedes, or of one of the last, since a holder that starts
-    /// asks for all its leaves at once.
+    /// Finds an equal holder in a nearby record, so that the two can share memory. It checks the superseded record and
+    /// the latest records, because a holder requests all its leaves at once on startup.
     fn holder_of(&self, former: Option<u64>, holder: &Arc<Holder>) -> Option<Arc<Holder>> {
         let last = self.records.page(page_of(self.length)).iter().rev();
         let mut near = former.and_then(|former| self.records.find(former)).into_iter().chain(last);
@@ -362,84 +359,84 @@ impl IssuanceLog {
         })
     }
 
-    /// The head of the hash chain.
+    /// Returns the head of the hash chain.
     pub const fn head(&self) -> Digest {
         self.head
     }
 
-    /// How many leaves were ever recorded.
+    /// Returns the total number of leaves ever recorded.
     pub const fn length(&self) -> u64 {
         self.length
     }
 
-    /// How many records are unexpired.
+    /// Returns the number of unexpired records.
     pub const fn unexpired(&self) -> usize {
         self.records.count()
     }
 
-    /// How many leaves are current: unexpired and not superseded.
+    /// Returns the number of current leaves, which are unexpired and not superseded.
     pub fn current(&self) -> usize {
         self.current.count()
     }
 
-    /// The record of a serial.
+    /// Returns the record with this serial number.
     pub fn find(&self, serial: &Serial) -> Option<&IssuanceRecord> {
         let mut found = self.by_serial.find(prefix(serial)).filter_map(|sequence| self.records.find(sequence));
         found.find(|record| record.issuance.serial == *serial)
     }
 
-    /// The DNS names of an unexpired leaf, if it has some.
+    /// Returns the DNS names of an unexpired leaf, if it has any.
     pub fn names_of(&self, sequence: u64) -> Option<&BTreeSet<DnsName>> {
         self.names.get(&sequence).map(|names| &**names)
     }
 
-    /// The unexpired leaves that have DNS names, by sequence.
+    /// Returns the unexpired leaves that have DNS names, ordered by sequence number.
     pub fn named(&self) -> impl Iterator<Item = (u64, &BTreeSet<DnsName>)> {
         self.names.iter().map(|(sequence, names)| (*sequence, &**names))
     }
 
-    /// The unexpired records after a sequence, in order.
+    /// Returns the unexpired records after `sequence`, in order.
     pub fn after(&self, sequence: u64) -> impl Iterator<Item = &IssuanceRecord> {
         self.records.after(sequence)
     }
 
-    /// The unexpired records of an identity, in order.
+    /// Returns the unexpired records for an identity, in order.
     pub fn of_identity<'a>(&'a self, identity: &Arc<Identity>) -> impl Iterator<Item = &'a IssuanceRecord> {
         let identity = identity.clone();
         let records = self.by_identity.pages_of(&identity).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.identity == identity)
     }
 
-    /// The unexpired records of a grant, in order.
+    /// Returns the unexpired records for a grant, in order.
     pub fn of_grant<'a>(&'a self, grant: &Grant) -> impl Iterator<Item = &'a IssuanceRecord> {
         let grant = Arc::new(grant.clone());
         let records = self.by_grant.pages_of(&grant).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.grant == grant)
     }
 
-    /// How many unexpired records a grant has.
+    /// Returns the number of unexpired records for a grant.
     pub fn count_of_grant(&self, grant: &Arc<Grant>) -> u64 {
         self.counts_of_grants.get(grant).copied().unwrap_or_default()
     }
 
-    /// The unexpired records of an issuer, in order.
+    /// Returns the unexpired records signed by an issuer, in order.
     pub fn of_issuer(&self, issuer: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
         let records = self.by_issuer.pages_of(&issuer).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.issuer == issuer)
     }
 
-    /// The current record of a holder and identity.
+    /// Returns the current record for a holder and identity.
     pub fn of_holder(&self, holder: &Holder, identity: &Identity) -> Option<&IssuanceRecord> {
         self.records.find(self.current_sequence(fingerprint(holder, &identity.to_string()), holder, identity)?)
     }
 
-    /// What is left under an issuer.
+    /// Returns the counts of an issuer's remaining leaves.
     pub fn counts(&self, issuer: &KeyId) -> IssuerCounts {
         self.counts.get(issuer).copied().unwrap_or_default()
     }
 }
 
-/// An identity that has its trust domain and datacenter in the memory of another's.
+/// Makes `identity` share the allocations of its trust domain and datacenter with `other`, if they are equal.
 fn with_shared_names(mut identity: Arc<Identity>, other: Option<&Arc<Identity>>) -> Arc<Identity> {
     if let Some(Identity::Spiffe(other)) = other.map(|other| &**other)
         && let Identity::Spiffe(id) = Arc::make_mut(&mut identity)
@@ -449,7 +446,7 @@ fn with_shared_names(mut identity: Arc<Identity>, other: Option<&Arc<Identity>>)
     identity
 }
 
-/// The first 64 bits of a serial: random, so almost always enough to tell it from the others.
+/// Returns the first 64 bits of a serial number. Serial numbers are random, so this prefix is almost always unique.
 fn prefix(serial: &Serial) -> u64 {
     serial.0[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -1,5 +1,5 @@
-//! Where the records lie: pages of consecutive sequences. Indexes name pages, not records: one entry stands for every record
-//! of its page that has the key, so a record costs little beyond its own bytes.
+//! Stores issuance records in pages of consecutive sequence numbers. Indexes point to pages rather than records, so one
+//! index entry covers every matching record in a page, and the overhead per record is small.
 
 use std::sync::Arc;
 
@@ -8,27 +8,28 @@ use imbl::OrdMap;
 use super::record::IssuanceRecord;
 use crate::time::Timestamp;
 
-/// How many consecutive sequences share a page: a page that a snapshot still holds is copied by its next change, 8 KiB at most.
+/// The number of consecutive sequence numbers per page. Changing a page that a snapshot still holds copies it, which
+/// costs at most 8 KiB.
 const PAGE_RECORDS: u64 = 32;
 
-/// The records in ascending order of their sequences. Cloning is cheap.
+/// The issuance records, in ascending order of sequence number. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
     pages: OrdMap<u64, Arc<Page>>,
     count: usize,
 }
 
-/// At most [`PAGE_RECORDS`] records, in ascending order of their sequences; never empty.
+/// Up to [`PAGE_RECORDS`] records in ascending order of sequence number. A stored page is never empty.
 #[derive(Clone, Debug, Default)]
 struct Page(Vec<IssuanceRecord>);
 
-/// The page that a sequence lies in.
+/// Returns the number of the page that holds `sequence`.
 pub(super) const fn page_of(sequence: u64) -> u64 {
     sequence / PAGE_RECORDS
 }
 
 impl Pages {
-    /// Puts a record after all others.
+    /// Appends a record.
     pub(super) fn push(&mut self, record: IssuanceRecord) {
         let number = page_of(record.sequence);
         self.count += 1;
@@ -42,7 +43,7 @@ impl Pages {
         self.pages.insert(number, Arc::new(page));
     }
 
-    /// A page that gets no more records gives back the room that it had for them.
+    /// Releases the spare capacity of the last page, which will receive no more records.
     fn shrink_last(&mut self) {
         let last = self.pages.get_max().filter(|(_, page)| page.0.len() < page.0.capacity());
         if let Some(number) = last.map(|(number, _)| *number)
@@ -52,7 +53,6 @@ impl Pages {
         }
     }
 
-    /// Takes a record out.
     pub(super) fn remove(&mut self, sequence: u64) -> Option<IssuanceRecord> {
         let number = page_of(sequence);
         let page = self.pages.get_mut(&number)?;
@@ -68,41 +68,38 @@ impl Pages {
         Some(record)
     }
 
-    /// The record of a sequence, to be changed.
     pub(super) fn find_mut(&mut self, sequence: u64) -> Option<&mut IssuanceRecord> {
         let page = self.pages.get_mut(&page_of(sequence))?;
         let place = page.place(sequence)?;
         Arc::make_mut(page).0.get_mut(place)
     }
 
-    /// The record of a sequence.
     pub(super) fn find(&self, sequence: u64) -> Option<&IssuanceRecord> {
         let page = self.pages.get(&page_of(sequence))?;
         page.0.get(page.place(sequence)?)
     }
 
-    /// The records of one page.
+    /// Returns the records in one page.
     pub(super) fn page(&self, number: u64) -> &[IssuanceRecord] {
         self.pages.get(&number).map(|page| page.0.as_slice()).unwrap_or_default()
     }
 
-    /// The earliest end of the records of one page.
+    /// Returns the earliest expiry time in one page.
     pub(super) fn first_end(&self, number: u64) -> Option<Timestamp> {
         self.page(number).iter().map(|record| record.issuance.not_after).min()
     }
 
-    /// The records after a sequence.
+    /// Returns the records after `sequence`, in order.
     pub(super) fn after(&self, sequence: u64) -> impl Iterator<Item = &IssuanceRecord> {
         let pages = self.pages.range(page_of(sequence)..);
         pages.flat_map(|(_, page)| &page.0).skip_while(move |record| record.sequence <= sequence)
     }
 
-    /// The record with the highest sequence.
+    /// Returns the record with the highest sequence number.
     pub(super) fn last(&self) -> Option<&IssuanceRecord> {
         self.pages.get_max().and_then(|(_, page)| page.0.last())
     }
 
-    /// How many records there are.
     pub(super) const fn count(&self) -> usize {
         self.count
     }
@@ -111,7 +108,7 @@ impl Pages {
 impl Page {
     fn push(&mut self, record: IssuanceRecord) {
         let free = PAGE_RECORDS.saturating_sub(self.0.len() as u64);
-        self.0.reserve_exact(usize::try_from(free).expect("a page's size fits"));
+        self.0.reserve_exact(usize::try_from(free).expect("the page size fits in usize"));
         self.0.push(record);
     }
 

@@ -1,4 +1,5 @@
-//! What the log keeps of each leaf: who it is for, by what right, who signed it, until when.
+//! The issuance log's record of a leaf: its identity, its holder, the grant that authorized it, its issuer and its
+//! validity period.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -11,37 +12,36 @@ use crate::{
     time::Timestamp,
 };
 
-/// The longest time a proposal may stay in flight: a deadline further away is refused.
+/// Maximum time that a proposal may be in flight. A deadline further in the future is rejected.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
-/// How far `not_before` lies before the moment of signing: verifiers' clocks may be behind by that.
+/// How far a leaf's `not_before` is set before the signing time, to tolerate verifiers whose clocks are behind.
 pub const BACKDATING: Duration = Duration::from_secs(60);
-/// The longest slot of a holder.
+/// Maximum length of a holder's slot name.
 pub const SLOT_BYTES_MAX: usize = 64;
-/// The most unexpired issuances of a datacenter: the bound of the state's memory.
+/// Maximum number of unexpired issuance records in a datacenter. It bounds the memory that the state uses.
 pub const ISSUANCES_MAX: usize = 5_000_000;
-/// The most unexpired issuances of one token: a twentieth of all. Ten thousand instances of one service that share a token have some thirty
-/// thousand, since a leaf is renewed twice in its life.
+/// Maximum number of unexpired leaves per token: 5 % of the datacenter's limit. A leaf is renewed twice within its
+/// lifetime, so 10,000 instances that share a token have about 30,000.
 pub const ISSUANCES_OF_TOKEN_MAX: u64 = 250_000;
 
-/// What an auth method answered about whoever logged in.
+/// The result of an auth method's review of a workload's credentials.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Review {
-    /// The auth method.
     pub method: Name,
-    /// SHA-256 of its answer.
+    /// SHA-256 of the auth method's response.
     pub digest: Digest,
 }
 
-/// What entitled a leaf.
+/// The credential that authorized the issuance of a leaf.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Grant {
-    /// A token.
+    /// An ACL token.
     Token(AccessorId),
     /// A review by an auth method.
     Review(Arc<Review>),
-    /// An agent, for its own certificate.
+    /// An agent that requests its own certificate.
     Agent(Name),
-    /// A server, for the name by which Linkerd's proxies know their identity service.
+    /// A server that requests the certificate that Linkerd proxies expect from their identity service.
     Server(NodeId),
 }
 
@@ -56,24 +56,23 @@ impl fmt::Display for Grant {
     }
 }
 
-/// Who keeps leaves.
+/// The agent, client or server that holds a leaf.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Keeper {
-    /// An agent, by its node name.
+    /// An agent, identified by its node name.
     Agent(Name),
-    /// Whoever logged in, or holds a token, and asked without an agent.
+    /// A client that requested the leaf directly with a login or ACL token, without an agent.
     Login(AccessorId),
-    /// A server that plays the agent.
+    /// A server that acts as an agent.
     Server(NodeId),
 }
 
-/// Where a leaf is kept: the receiving server sets it from the authenticated peer.
-/// A newer leaf of the same holder and identity supersedes the former one.
+/// The location where a leaf is held. The receiving server derives it from the authenticated peer. A newer leaf with
+/// the same holder and identity supersedes the previous one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
-    /// The keeper.
     pub keeper: Keeper,
-    /// Which of the keeper's leaves of one identity it is.
+    /// Distinguishes multiple leaves that one keeper holds for the same identity.
     pub slot: Arc<str>,
 }
 
@@ -88,44 +87,39 @@ impl fmt::Display for Holder {
     }
 }
 
-/// A signed leaf that asks to be recorded; nobody gets it before.
+/// A signed leaf that is proposed for the issuance log. The leaf is not released until it is recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuance {
-    /// The leaf's serial: the idempotency key.
+    /// The leaf's serial number, which is also the idempotency key.
     pub serial: Serial,
-    /// The one name in it.
+    /// The leaf's only identity.
     pub identity: Arc<Identity>,
-    /// What entitles it.
+    /// The credential that authorized the leaf.
     pub grant: Arc<Grant>,
-    /// SHA-256 of its SubjectPublicKeyInfo.
+    /// SHA-256 of the leaf's SubjectPublicKeyInfo.
     pub public_key: Digest,
     /// SHA-256 of the certificate.
     pub certificate: Digest,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
-    /// The issuer that signed it.
     pub issuer: KeyId,
-    /// Who will keep it.
     pub holder: Arc<Holder>,
-    /// After this the command is refused: the forwarder has given up.
+    /// The time after which the command is rejected, because the forwarding server has stopped waiting.
     pub deadline: Timestamp,
 }
 
-/// A recorded leaf.
+/// A leaf that has been recorded in the issuance log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuanceRecord {
-    /// What was recorded.
     pub issuance: Issuance,
-    /// Its place in the issuance log, from 1 upwards, without gaps.
+    /// The position in the issuance log. Sequence numbers start at 1 and have no gaps.
     pub sequence: u64,
-    /// The stamp of its entry.
+    /// The cluster time of the Raft log entry that recorded the leaf.
     pub recorded_at: Timestamp,
-    /// The index of its entry.
+    /// The index of the Raft log entry that recorded the leaf.
     pub index: u64,
-    /// The head of the hash chain after it.
+    /// The head of the hash chain after this record.
     pub hash: Digest,
-    /// The sequence of the leaf that superseded it.
+    /// The sequence number of the leaf that superseded this one.
     pub superseded_by: Option<u64>,
 }

@@ -1,4 +1,5 @@
-//! Signs leaves by one template: what differs from leaf to leaf is filled in, everything else was prepared once.
+//! Signs leaves from a template that is prepared once. Only the fields that differ between leaves are filled in for
+//! each signature.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -19,18 +20,17 @@ use crate::{
     },
 };
 
-/// What one leaf gets.
+/// The parameters of one leaf.
 #[derive(Clone, Copy, Debug)]
 pub struct LeafProfile<'a> {
-    /// The request, whose key and identity are taken.
+    /// The CSR that supplies the leaf's key and identity.
     pub csr: &'a VerifiedCsr,
-    /// Its serial number.
     pub serial: Serial,
-    /// The log's time.
+    /// The current cluster time.
     pub now: Timestamp,
-    /// The time by the servers' clocks, where that is earlier.
+    /// The time on the servers' clocks, which may be earlier than `now`.
     pub clocks: Timestamp,
-    /// How long it lives, if its issuer does.
+    /// The leaf's lifetime. It is shortened if the issuer expires sooner.
     pub ttl: Duration,
 }
 
@@ -44,7 +44,7 @@ pub struct LeafIssuer {
 }
 
 impl LeafIssuer {
-    /// Takes an issuer certificate, its root and the signer of its key.
+    /// Creates a leaf issuer from an issuer certificate, its root, and a signer for its private key.
     pub fn new(
         certificate: Der,
         root: &CertificateFacts,
@@ -56,28 +56,28 @@ impl LeafIssuer {
         Ok(Self { ca, trust_domain, datacenter, template: end_entity_template() })
     }
 
-    /// The issuer's certificate.
     pub const fn certificate(&self) -> &Der {
         self.ca.certificate()
     }
 
-    /// What the issuer's certificate says.
+    /// Returns the parsed fields of the issuer's certificate.
     pub const fn facts(&self) -> &CertificateFacts {
         self.ca.facts()
     }
 
-    /// The issuer's key identifier, by which the state names it.
+    /// Returns the key identifier by which the replicated state refers to the issuer.
     pub const fn key_id(&self) -> KeyId {
         self.ca.key_id()
     }
 
-    /// Signs a leaf with one name, and that of this trust domain and datacenter. It is not to be released before the
-    /// log has accepted it.
+    /// Signs a leaf for one identity, which must belong to this trust domain and datacenter. The caller must not
+    /// release the leaf until the issuance log has recorded it.
     pub fn sign(&self, profile: &LeafProfile<'_>) -> Result<SignedCertificate, IssueError> {
         self.sign_with(profile, &BTreeSet::new())
     }
 
-    /// The same, with DNS names after a SPIFFE id: whoever calls has made sure that they are the service's.
+    /// Signs a leaf that has DNS names in addition to its SPIFFE ID. The caller must have verified that the names
+    /// belong to the service.
     pub fn sign_with(
         &self,
         profile: &LeafProfile<'_>,
@@ -112,7 +112,8 @@ fn has_only_names(facts: &CertificateFacts, identity: &Identity, name: &str, dns
     is_named && facts.ip_addresses.is_empty()
 }
 
-/// What is not a CA: an empty subject (so that the names are critical), CA false, digitalSignature, TLS server and client.
+/// Returns the template for end-entity certificates: an empty subject (which makes the SAN extension critical),
+/// `CA:FALSE`, digitalSignature, and the TLS server and client usages.
 pub(crate) fn end_entity_template() -> CertificateParams {
     let mut template = CertificateParams::default();
     template.distinguished_name = DistinguishedName::new();

@@ -20,7 +20,7 @@ use crate::{
 pub struct NamesInUse(BTreeMap<String, Option<Name>>);
 
 impl NamesInUse {
-    /// The registered names of services.
+    /// Collects the registered DNS names of services.
     pub fn of_services(state: &State) -> Self {
         let mut names = BTreeMap::new();
         for record in state.named_services().all() {
@@ -29,7 +29,7 @@ impl NamesInUse {
         Self(names)
     }
 
-    /// The registered names of services, and the Linkerd identities that are in use in this datacenter.
+    /// Collects the registered DNS names of services, and the Linkerd identities that are in use in this datacenter.
     pub fn of(state: &State) -> Self {
         let mut names = Self::of_services(state);
         for root in state.roots(Ca::Mesh).bundle() {
@@ -49,7 +49,8 @@ impl NamesInUse {
         self.check_constraints(&constraints).map_err(SuppliedError::NamesInUse)
     }
 
-    /// Describes the names that the active root, or a root that is about to become active, does not allow.
+    /// Checks the names against the active root and any root that is about to become active. The error describes the
+    /// names that are not allowed.
     pub fn check_roots(&self, state: &State) -> Result<(), String> {
         issuing_constraints(state)?.iter().try_for_each(|constraints| self.check_constraints(constraints))
     }
@@ -79,7 +80,7 @@ pub fn check_name_under_roots(state: &State, name: &DnsName) -> Result<(), Strin
 }
 
 fn issuing_constraints(state: &State) -> Result<Vec<DnsConstraints>, String> {
-    // A rollback leads to a retired root.
+    // A rollback reactivates a retired root, so that root is checked too.
     let next = state.rotation().and_then(|rotation| rotation.root);
     let mut all = Vec::new();
     for root in state.roots(Ca::Mesh).bundle() {

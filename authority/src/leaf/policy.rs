@@ -1,30 +1,30 @@
-//! The CA is its own name constraint: it issues for its trust domain and datacenter alone.
+//! Restricts issuance to identities in the CA's own trust domain and datacenter.
 //!
-//! URI name constraints in CA certificates would do the same at the verifier, but rustls-webpki and Python's cryptography
-//! reject even conforming leaves below one.
+//! URI name constraints in the CA certificates would let verifiers enforce this, but rustls-webpki and Python's
+//! cryptography reject even conforming leaves under such a constraint.
 
 use crate::{
     redacted::Given,
     spiffe::{Identity, Name, TrustDomain},
 };
 
-/// An identity that belongs elsewhere.
+/// The error for an identity that belongs to another trust domain or datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForeignIdentity {
-    /// Another trust domain, in Consul's words.
+    /// The identity is in another trust domain. The message is Consul's.
     #[error("SPIFFE ID in CSR from a different trust domain: {asked}, we are {own}")]
     TrustDomain {
-        /// The one in the request.
+        /// The trust domain in the CSR.
         asked: String,
-        /// Ours.
+        /// The local trust domain.
         own: TrustDomain,
     },
-    /// Another datacenter, in Consul's words.
+    /// The identity is in another datacenter. The message is Consul's.
     #[error("SPIFFE ID in CSR from a different datacenter: {}, we are {own}", Given::new(asked.as_str()))]
     Datacenter {
-        /// The one in the request.
+        /// The datacenter in the CSR.
         asked: Name,
-        /// Ours.
+        /// The local datacenter.
         own: Name,
     },
 }

@@ -1,5 +1,5 @@
-//! The newest variant anywhere inside of a value, and names with a namespace, found as serde writes them: no command or record has to look
-//! through its parts.
+//! Finds the feature level that a value needs by walking it with a serde serializer. The walk detects newer enum
+//! variants and namespaced names at any depth, so commands and records need no traversal code of their own.
 
 use std::fmt;
 
@@ -14,18 +14,18 @@ use serde::{
 use super::{FIRST, LATER, NAMESPACES};
 use crate::id::FeatureLevel;
 
-/// The level of the newest variant in `value`.
+/// Returns the feature level of the newest variant in `value`.
 pub(super) fn level<T: Serialize + ?Sized>(value: &T) -> FeatureLevel {
     level_among(LATER, value)
 }
 
-/// The same with another table of later variants.
+/// Returns the feature level of the newest variant in `value`, according to the table `later`.
 pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLevel)], value: &T) -> FeatureLevel {
     if later.is_empty() {
         return FIRST;
     }
     let mut newest = Newest { later, level: FIRST, is_in_name: false };
-    // What has no serialised form is refused where it is written.
+    // Ignore errors: a value that cannot be serialized is rejected when it is written.
     drop(value.serialize(&mut newest));
     newest.level
 }
@@ -33,7 +33,7 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
 struct Newest<'a> {
     later: &'a [(&'a str, &'a str, FeatureLevel)],
     level: FeatureLevel,
-    /// Whether the text that comes is that of a [`Name`](crate::spiffe::Name).
+    /// Whether the next string belongs to a [`Name`](crate::spiffe::Name).
     is_in_name: bool,
 }
 
@@ -44,13 +44,13 @@ impl Newest<'_> {
     }
 }
 
-/// A value that serde cannot write.
+/// The error for a value that cannot be serialized.
 #[derive(Debug)]
 pub(super) struct Unwritable;
 
 impl fmt::Display for Unwritable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value has no serialised form")
+        f.write_str("the value cannot be serialized")
     }
 }
 
@@ -170,7 +170,7 @@ impl<'a, 'b> Serializer for &'a mut Newest<'b> {
         Ok(self)
     }
 
-    /// As the stored form is written.
+    /// Matches the storage format, which is binary.
     fn is_human_readable(&self) -> bool {
         false
     }

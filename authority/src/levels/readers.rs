@@ -1,5 +1,6 @@
-//! Who reads this datacenter's tables from outside: other datacenters and agents. Each says which level it reads; what is above that is
-//! left out of what it is sent, and the state knows who reads less than a new feature needs.
+//! Tracks the feature levels of readers: the other datacenters and the agents that receive this datacenter's tables.
+//! Records above a reader's level are withheld from it, and the state can list the readers that are too old for a new
+//! feature.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -17,34 +18,36 @@ use crate::{
     x509::CertificateFacts,
 };
 
-/// Who reads tables of this datacenter without being one of its servers.
+/// A peer that receives this datacenter's tables but is not one of its servers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reader {
-    /// Another datacenter, by its name and the id of its cluster.
+    /// Another datacenter, identified by its name and cluster ID.
     Datacenter(Name, Uuid),
-    /// An agent, by its key.
+    /// An agent, identified by its public key digest.
     Agent(Digest),
 }
 
-/// The feature level that a message names; releases of the first level name none.
+/// Decodes the feature level in a message. Level 1 releases send no level.
 pub fn level_from_wire(reads: u32) -> FeatureLevel {
     FeatureLevel(reads).max(FIRST)
 }
 
-/// Whether a reader of this level reads a value as it is meant. The one place where that is decided.
+/// Returns whether a reader at `level` interprets `value` correctly. All such checks go through this function.
 pub fn is_readable<T: Serialize + ?Sized>(value: &T, level: FeatureLevel) -> bool {
     nested::level(value) <= level
 }
 
-/// The same for a token: the anonymous one can be written since [`RIGHTS`], roles and logins are known since [`ROLES`].
+/// Returns whether a reader at `level` interprets `token` correctly. A stored anonymous token needs [`RIGHTS`], and
+/// roles and logins need [`ROLES`].
 pub fn is_token_readable(token: &Token, level: FeatureLevel) -> bool {
     let (is_old, has_roles) = (!token.is_anonymous(), !token.roles.is_empty() || token.auth_method.is_some());
     is_readable(token, level) && (level >= RIGHTS || is_old) && (level >= ROLES || !has_roles)
 }
 
 impl Change {
-    /// The change for a datacenter that reads no more than `level`. A record that it would misread is deleted there: it grants nothing
-    /// then, and comes back when that datacenter reads the table anew at a higher level.
+    /// Converts the change for a datacenter that supports only `level`. A record that the datacenter would misinterpret
+    /// is sent as a deletion, so that it grants nothing there. The record returns when that datacenter does a full sync
+    /// at a higher level.
     pub fn readable_at(self, level: FeatureLevel) -> Self {
         match self {
             Self::Policies { page, mut put, mut deleted } => {
@@ -71,7 +74,7 @@ impl Change {
                 deleted.extend(gone.filter(|_| page.is_none()));
                 Self::Intentions { page, put, deleted }
             }
-            // Each of them is one type, of the first level.
+            // These variants contain only level 1 types, except for `PoliciesAndRoles`, whose level is checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -84,19 +87,17 @@ impl Change {
     }
 }
 
-/// What a datacenter is not sent, because it would misread it.
+/// Counts of the records that are withheld from a datacenter because it would misinterpret them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Withheld {
-    /// Policies.
     pub policies: usize,
-    /// Tokens that hold in every datacenter.
+    /// Global tokens.
     pub tokens: usize,
-    /// Intentions.
     pub intentions: usize,
 }
 
 impl State {
-    /// What a datacenter of this level is not sent.
+    /// Counts the records that are withheld from a datacenter at `level`.
     pub fn withheld_at(&self, level: FeatureLevel) -> Withheld {
         if self.feature_level() <= level {
             return Withheld::default();
@@ -108,18 +109,19 @@ impl State {
         }
     }
 
-    /// The highest feature level that a reader has said it reads.
+    /// Returns the highest feature level that a reader has reported.
     pub fn level_of(&self, reader: &Reader) -> FeatureLevel {
         self.readers.get(reader).copied().unwrap_or(FIRST)
     }
 
-    /// The command that records what a reader says; `None`: it is recorded so already, or cannot be yet.
+    /// Returns the command that records a reader's feature level. Returns `None` if the recorded level is up to date,
+    /// or if the datacenter's own level is too low.
     pub fn news_of_reader(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
         let may_be_written = self.supports(READERS);
         (may_be_written && self.level_of(&reader) != reads).then_some(Command::AnnounceReader { reader, reads })
     }
 
-    /// Refuses a root whose certificate some server, datacenter or agent cannot read, and names them.
+    /// Rejects a root whose certificate some server, datacenter or agent cannot parse. The error names those peers.
     pub fn require_readers_of_root(&self, root: &CertificateFacts) -> Result<(), Rejection> {
         let has_usual_identifier = root.key_identifier.is_empty() || root.key_identifier.len() == size_of::<KeyId>();
         if has_usual_identifier && root.serial != Serial([0; 20]) {
@@ -129,7 +131,7 @@ impl State {
         self.require_readers(KEY_IDENTIFIERS)
     }
 
-    /// Refuses what other datacenters or agents would not read as it is meant, and names them.
+    /// Checks that all other datacenters and agents support the level `needs`. The error names those that do not.
     pub fn require_readers(&self, needs: FeatureLevel) -> Result<(), Rejection> {
         let datacenters = self.datacenters().filter(|other| {
             let reader = Reader::Datacenter(other.name.clone(), other.cluster);

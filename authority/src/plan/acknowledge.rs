@@ -1,5 +1,5 @@
-//! When a server tells what its agents have in use: as soon as all of them have the newest bundle, and after a while which of them have
-//! not.
+//! Decides when a server reports which trust bundle its agents are using. It reports as soon as all agents have the
+//! latest bundle, and names the lagging agents after a grace period.
 
 use std::time::Duration;
 
@@ -10,50 +10,50 @@ use crate::{
     spiffe::Name,
 };
 
-/// An agent that could have had a bundle for longer than this lags: most have it after milliseconds.
+/// How long an agent may take to receive a trust bundle before it counts as lagging. Most agents need only
+/// milliseconds.
 pub const LAG_AFTER: Duration = Duration::from_secs(5);
-/// How often a server tells of agents that lag: each word is an entry of the log.
+/// Minimum interval between a server's reports of lagging agents. Each report is a Raft log entry.
 pub const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// What a server sees of its agents.
+/// A server's current view of its agents.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// Its live agents, in ascending order of their names.
+    /// The server's live agents, sorted by name.
     pub agents: Vec<SeenAgent>,
-    /// How long the newest bundle has been the newest here.
+    /// The time since this server received the latest trust bundle.
     pub newest_for: Duration,
-    /// How long ago this process told of lagging agents.
+    /// The time since this process last reported lagging agents.
     pub reported: Option<Duration>,
-    /// How long agents may still be live that spoke to the process before this one, which knew them.
+    /// How much longer agents that were connected before this server restarted may still be live without having
+    /// reconnected.
     pub unknown_for: Duration,
 }
 
-/// An agent, as its server sees it.
+/// A server's view of one agent.
 #[derive(Clone, Debug)]
 pub struct SeenAgent {
-    /// The name of its host.
     pub node: Name,
-    /// The revision of the bundle that it has in use.
+    /// The revision of the trust bundle that the agent is using.
     pub has: Revision,
-    /// How long it has been seen.
+    /// How long the server has known about the agent.
     pub known_for: Duration,
 }
 
-/// What the server does next.
+/// The next step in reporting which trust bundle a server's agents use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Acknowledge {
-    /// It waits for its agents, for the next bundle, or until this time has passed.
+    /// Wait for a change in the agents or the bundle, or until this duration has passed.
     Wait(Option<Duration>),
-    /// It tells this.
+    /// Propose a report.
     Tell {
-        /// The newest bundle that all of its agents have.
+        /// The revision of the latest trust bundle that all of the server's agents have.
         bundle: Revision,
-        /// Those that lag.
         lagging: LaggingAgents,
     },
 }
 
-/// What the server does next about what its agents have.
+/// Plans the server's next report of which trust bundle its agents use.
 pub fn acknowledge(state: &State, node: NodeId, seen: &Seen) -> Acknowledge {
     if state.member(node).is_none() {
         return Acknowledge::Wait(None);
@@ -61,14 +61,15 @@ pub fn acknowledge(state: &State, node: NodeId, seen: &Seen) -> Acknowledge {
     let (newest, told) = (state.bundle_revision(), state.acknowledgement(node));
     let told_bundle = told.map(|told| told.bundle).unwrap_or_default();
     let behind: Vec<&SeenAgent> = seen.agents.iter().filter(|agent| agent.has < newest).collect();
-    // Whoever spoke to the process before may lag, and has not come back yet. Where no agent belongs to the datacenter, nobody did.
+    // Agents that were connected before the restart may be lagging and may not have reconnected yet. That cannot happen
+    // if the datacenter has no agents.
     let unknown_for = if state.agent_count() > 0 { seen.unknown_for } else { Duration::ZERO };
     let bundle = if behind.is_empty() && unknown_for.is_zero() { newest } else { told_bundle };
     let had_time = |agent: &SeenAgent| agent.known_for.min(seen.newest_for);
     let lag = || behind.iter().filter(|agent| had_time(agent) >= LAG_AFTER);
     let named = lag().take(LAGGING_NAMED_MAX).map(|agent| agent.node.clone()).collect();
     let lagging = LaggingAgents { count: lag().count() as u64, named };
-    // Those that come to lag next, and those of before.
+    // Wake up when the next agent would start to lag, or else when the grace period after the restart ends.
     let next = behind.iter().map(|agent| LAG_AFTER.saturating_sub(had_time(agent))).filter(|wait| !wait.is_zero());
     let next = next.min().or_else(|| Some(unknown_for).filter(|wait| !wait.is_zero()));
     if !behind.is_empty() && lagging.count == 0 {

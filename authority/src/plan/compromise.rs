@@ -1,4 +1,4 @@
-//! What is done about a server that is in other hands, one step after the other, until nothing that it had is worth anything.
+//! Plans the response to a compromised server one step at a time, until none of the keys that it held are trusted.
 
 use crate::{
     State,
@@ -10,49 +10,50 @@ use crate::{
     spiffe::Name,
 };
 
-/// The next step.
+/// The next step in the response to a compromised server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// Revoke this issuer of its.
+    /// Revoke this issuer of the compromised server.
     RevokeIssuer(KeyId),
-    /// Ask for its removal.
+    /// Request the server's removal.
     Remove(NodeId),
-    /// Replace the root of the server CA, whose key it could open.
+    /// Replace the server CA's root, because the compromised server could unseal its key.
     ReplaceServerRoot,
-    /// Discard this key that waits for a company's signature: it could open it.
+    /// Discard this root key that is waiting for a company CA's signature, because the compromised server could unseal
+    /// it.
     DiscardRequest(KeyId),
-    /// Taint this retired root, under which it can sign: it then leaves the bundle as soon as no leaf in use is under it.
+    /// Taint this retired root, under which the compromised server can sign. The root then leaves the trust bundle as
+    /// soon as none of its leaves are in use.
     Taint(KeyId),
-    /// Take this retired root, under which no leaf is in use, out of the bundle: the next one needs its room.
+    /// Remove this retired root, which has no leaves in use, so that the trust bundle can hold the next root.
     MakeRoom(KeyId),
-    /// Rotate to a root that it has never had.
+    /// Rotate to a root whose key the compromised server never had.
     Rotate,
-    /// Nothing is left to do.
+    /// Close the response, because every step is complete.
     Close,
-    /// Something else comes first.
     Wait(Waits),
 }
 
-/// What comes first.
+/// The condition that blocks the response to a compromised server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waits {
-    /// It is to be removed, and is not yet.
+    /// The server's removal has been requested but is not complete.
     Removal,
-    /// Its own operator has to remove it.
+    /// The operator of this other datacenter must remove the server.
     RemovalElsewhere(Name),
-    /// The rotation that leads away from its root.
+    /// The rotation away from the compromised root is still running.
     OwnRotation(Revision),
-    /// Another rotation.
+    /// An unrelated rotation is running.
     Rotation(Revision),
-    /// The bundle has no room for another root, and leaves under each retired one are in use.
+    /// The trust bundle is full, and every retired root has leaves in use.
     Room,
-    /// Issuing is halted, and with it rotations.
+    /// Issuance is halted, which also halts rotations.
     Halt,
     /// The servers' clocks may be wrong.
     Clocks,
 }
 
-/// The next step about this server.
+/// Plans the next step in the response to the compromised `server`.
 pub fn respond(state: &State, server: &CompromisedServer) -> Response {
     let is_own = state.cluster().is_some_and(|cluster| cluster.datacenter == server.datacenter);
     if let Some(issuer) = live_issuers(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
@@ -95,7 +96,7 @@ pub fn respond(state: &State, server: &CompromisedServer) -> Response {
     }
 }
 
-/// A rotation, or what makes room for it.
+/// Plans a rotation or, if the trust bundle is full, the removal of a retired root.
 fn room(state: &State) -> Response {
     if state.check_room_to_retire().is_ok() {
         return Response::Rotate;
@@ -106,7 +107,7 @@ fn room(state: &State) -> Response {
     oldest.map_or(Response::Wait(Waits::Room), |root| Response::MakeRoom(root.made.id))
 }
 
-/// Whether a server that was removed could open the key of the server CA's present root.
+/// Returns whether a removed server could unseal the key of the server CA's active root.
 pub fn had_server_root(state: &State, node: NodeId) -> bool {
     let root = state.roots(Ca::Server).active();
     state.removed_member(node).is_some() && root.is_some_and(|root| state.had_key(node, root))
@@ -116,7 +117,7 @@ fn is_revoked(state: &State, issuer: &KeyId) -> bool {
     state.revoked_issuers().find(issuer).is_some()
 }
 
-/// Those that may still be taken for issuers that sign.
+/// Returns the server's issuers that may still be accepted for signing.
 fn live_issuers(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<KeyId> {
     if is_own {
         let own = state.issuers().filter(|issuer| issuer.node == server.node && issuer.phase == IssuerPhase::Live);

@@ -1,4 +1,5 @@
-//! The CA begins: the first root is published and activated. There is nobody yet who would have to learn of it first.
+//! Initializes the mesh CA by publishing and activating the first root. No verifiers exist yet, so activation does not
+//! wait for the root to be distributed.
 
 use crate::{
     State,
@@ -6,23 +7,22 @@ use crate::{
     root::{Ca, RootPhase},
 };
 
-/// What the leader does next so that the mesh CA exists.
+/// The leader's next step in initializing the mesh CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Initialize {
-    /// Make a root, seal its key, publish it.
+    /// Generate a root, seal its key, and publish it.
     MakeRoot,
     /// Activate the first root.
     Activate {
-        /// The root.
         root: KeyId,
-        /// Its record, as it was observed.
+        /// The revision of the root's record, for compare-and-set.
         expected: Revision,
     },
 }
 
-/// The next step, or `None` when a root is active.
+/// Returns the next step, or `None` if a root is already active.
 pub fn plan(state: &State) -> Option<Initialize> {
-    // A secondary's roots are the primary's.
+    // A secondary replicates its roots from the primary.
     state.cluster().filter(|_| state.primary().is_none())?;
     let roots = state.roots(Ca::Mesh).bundle();
     if roots.is_empty() {

@@ -1,4 +1,4 @@
-//! When a server publishes a JWT key ahead of its first use.
+//! Decides when a server publishes a JWT-SVID signing key, ahead of the key's first use.
 
 use crate::{
     State,
@@ -8,19 +8,21 @@ use crate::{
     trust::{KEY_SIGNS_FOR, KEYS_PER_SERVER_MAX},
 };
 
-/// Whether server `node` should publish a new key now: it has none, or its newest key is past half of its signing period.
+/// Returns whether server `node` should publish a new key now. That is the case if it has no key, or if its newest key
+/// is past half of its signing period.
 ///
 /// `is_held` reports whether the server has the private key.
 pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, is_held: impl Fn(&KeyId) -> bool) -> bool {
     let Some(datacenter) = state.cluster().map(|cluster| &cluster.datacenter) else { return false };
     let is_member = state.member(node).is_some_and(|member| !member.is_leaving);
-    // An issuer shows that the primary knows this server. The two requests also share a rate limit there.
+    // In a secondary, wait for an issuer, which proves that the primary knows this server. Issuer and key requests also
+    // share a rate limit in the primary.
     let is_known = state.primary().is_none() || state.issuers().any(|issuer| issuer.node == node);
     if !state.supports(TRUST) || !is_member || !is_known || state.check_may_publish_jwt_key(datacenter, node).is_err() {
         return false;
     }
     let own = || state.jwt_keys().filter(|key| key.node == node && key.datacenter == *datacenter);
     let newest = own().filter(|key| is_held(&key.public_key.id)).max_by_key(|key| (key.created, key.signs_until));
-    // The last slot is reserved for a request that finds no usable key, so a wrong clock cannot use up every slot.
+    // The last key slot is reserved for a request that finds no usable key, so a wrong clock cannot use up every slot.
     own().count() + 1 < KEYS_PER_SERVER_MAX && newest.is_none_or(|key| key.signs_until.since(now) <= KEY_SIGNS_FOR / 2)
 }

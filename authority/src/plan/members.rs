@@ -1,5 +1,5 @@
-//! From the recorded servers to the Raft membership: learners are added, promoted when they have caught up and can unseal every
-//! key, and those that leave are taken out, one change at a time.
+//! Reconciles the Raft membership with the recorded servers, one change at a time. New servers are added as learners,
+//! and are promoted once they have caught up and can unseal every key. Leaving servers are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,86 +9,75 @@ use crate::{
     id::{NodeId, Revision},
 };
 
-/// How far behind the leader's log a learner may be when it becomes a voter: it would otherwise slow the first commits.
+/// Maximum number of log entries by which a learner may lag when it is promoted. A new voter that lags further would
+/// slow down commits.
 pub const PROMOTION_LAG_MAX: u64 = 256;
 
-/// The Raft membership, as the leader sees it.
+/// The leader's view of the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftMembership {
-    /// The leader that decides.
     pub leader: NodeId,
-    /// Whether two configurations are in force.
+    /// Whether Raft is in a joint configuration.
     pub is_joint: bool,
-    /// The servers that vote.
     pub voters: BTreeSet<NodeId>,
-    /// The servers that only receive.
     pub learners: BTreeSet<NodeId>,
-    /// Where Raft reaches each server.
+    /// The Raft address of each server.
     pub addresses: BTreeMap<NodeId, String>,
-    /// How many entries each follower lacks, as far as it is known.
+    /// The number of log entries that each follower is behind, where known.
     pub lag: BTreeMap<NodeId, u64>,
 }
 
-/// Voters that answer, and how many must for anything to be committed.
+/// The number of reachable voters, compared with the number that a commit needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorum {
-    /// How many answer.
+    /// The number of reachable voters.
     pub answer: usize,
-    /// How many must.
+    /// The quorum size.
     pub needed: usize,
 }
 
-/// One step.
+/// One change to the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberAction {
-    /// A joint configuration was left behind by a leader that fell: finish it.
+    /// Finish a joint configuration that a failed leader left behind.
     FinishJoint,
-    /// Let a server receive the log.
+    /// Add a server as a learner.
     AddLearner {
-        /// The server.
         node: NodeId,
-        /// Where it is reached.
         address: String,
     },
-    /// Let a server vote.
+    /// Promote a learner to voter.
     Promote {
-        /// The server.
         node: NodeId,
     },
-    /// A server says that it is elsewhere now.
+    /// Update the Raft address of a server that has announced a new one.
     SetAddress {
-        /// The server.
         node: NodeId,
-        /// Where it is reached.
         address: String,
     },
-    /// The leader itself leaves: somebody else leads first.
+    /// Transfer leadership, because the leader itself is leaving.
     TransferLeadership {
-        /// Who.
         to: NodeId,
     },
-    /// Take a server out of the membership.
+    /// Remove a server from the Raft membership.
     RemoveFromRaft {
-        /// The server.
         node: NodeId,
     },
-    /// A server is to leave, and those that would stay are no quorum now: nothing is done.
+    /// Postpone a server's removal, because the remaining reachable voters would not form a quorum.
     Hold {
-        /// The server.
         node: NodeId,
-        /// Who would stay.
+        /// The quorum among the remaining voters.
         quorum: Quorum,
     },
-    /// Forget a server that is in no membership any more.
+    /// Delete the record of a server that is no longer in the Raft membership.
     RemoveServer {
-        /// The server.
         node: NodeId,
-        /// Its record, as it was observed.
+        /// The revision of the server's record, for compare-and-set.
         expected: Revision,
     },
 }
 
-/// The next step, or `None` when nothing is to be done.
+/// Returns the next membership change, or `None` if none is needed.
 pub fn plan(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
     if raft.is_joint {
         return Some(MemberAction::FinishJoint);
@@ -96,14 +85,14 @@ pub fn plan(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
     leave(state, raft).or_else(|| join(state, raft)).or_else(|| hold(state, raft))
 }
 
-/// Of those that would vote without a server: how many answer now, and how many must.
+/// Counts the reachable voters and the quorum size that would remain without `node`.
 fn quorum_without(raft: &RaftMembership, node: NodeId) -> Quorum {
     let stay = raft.voters.iter().filter(|voter| **voter != node);
     let answer = stay.clone().filter(|voter| **voter == raft.leader || raft.lag.contains_key(voter)).count();
     Quorum { answer, needed: stay.count() / 2 + 1 }
 }
 
-/// The first server that cannot leave now.
+/// Returns a `Hold` for the first voter that cannot leave yet.
 fn hold(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
     let mut leaving = state.members().filter(|member| member.is_leaving && raft.voters.contains(&member.node));
     leaving.next().map(|member| MemberAction::Hold { node: member.node, quorum: quorum_without(raft, member.node) })
@@ -118,7 +107,7 @@ fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
         }
         let quorum = quorum_without(raft, node);
         if raft.voters.contains(&node) && quorum.answer < quorum.needed {
-            // The change would never be committed, and nothing after it either.
+            // Without a quorum, neither this change nor any later entry could be committed.
             continue;
         }
         if node != raft.leader {

@@ -1,5 +1,5 @@
-//! Destinations that are there under names which differ in letter case alone, as a release before could write them, become one. What both
-//! names say of a source is decided as it is until then: deny wins.
+//! Merges intention destinations whose names differ only in case, which older releases could create. Conflicts for one
+//! source are resolved as they were before the merge: deny wins.
 
 use crate::{
     State,
@@ -7,20 +7,22 @@ use crate::{
     intention::{Action, Effect, Intention, Party},
 };
 
-/// One destination under several names.
+/// A plan to merge the spellings of one destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Merge {
-    /// The name that stays: that of the oldest intention.
+    /// The spelling to keep, which is that of the oldest intention.
     pub name: Party,
-    /// The others, each with its revision: what is written there meanwhile is not lost.
+    /// The spellings to delete, each with its revision so that a concurrent write is not lost.
     pub others: Vec<(Revision, Party)>,
-    /// What is written under the name that stays, each with its revision before. It comes first: nobody is let in between.
+    /// The intentions to write under the kept spelling, each with its expected revision. They are written before the
+    /// deletions, so that no denied source is allowed in between.
     pub put: Vec<(Revision, Intention)>,
-    /// The sources of which the names said different things.
+    /// The sources for which the spellings had conflicting intentions.
     pub contradictions: Vec<Party>,
 }
 
-/// The next destination to merge. In a secondary there is none: the primary's are followed.
+/// Returns the next destination to merge. Returns `None` in a secondary, which replicates its intentions from the
+/// primary.
 pub fn plan(state: &State) -> Option<Merge> {
     if state.primary().is_some() {
         return None;
@@ -34,12 +36,13 @@ pub fn plan(state: &State) -> Option<Merge> {
     let jwt = merged.first().and_then(|(_, row)| row.jwt.clone());
     let (mut changed, mut contradictions) = (Vec::new(), Vec::new());
     for row in others.iter().flat_map(|other| state.intentions().of_destination(other)) {
-        // What a JWT must say, a destination says: where the names differ in it, what one lets in the other may not.
+        // The JWT requirement belongs to the destination. If the spellings have different requirements, one could allow
+        // what the other denies, so deny.
         let effect = if row.jwt == jwt { row.effect.clone() } else { Effect::Action(Action::Deny) };
         let place = merged.iter().position(|(_, own)| own.source == row.source);
         let place = place.unwrap_or_else(|| {
             let (name, jwt) = (name.clone(), jwt.clone());
-            // An ID of Consul's deprecated API stays that of the row that goes.
+            // The legacy ID from Consul's deprecated API stays with the intention that is being deleted.
             let moved =
                 Intention { destination: name, jwt, effect: effect.clone(), legacy_id: None, ..Intention::clone(row) };
             merged.push((Revision::default(), moved));
@@ -63,7 +66,8 @@ pub fn plan(state: &State) -> Option<Merge> {
     Some(Merge { name, others, put, contradictions })
 }
 
-/// What both allow. Where two sets of permissions differ, no third one says that: nothing is allowed.
+/// Returns an effect that allows only what both effects allow. Two different permission lists cannot be intersected, so
+/// the result for them is deny.
 fn stricter(one: &Effect, other: &Effect) -> Effect {
     match (one, other) {
         (Effect::Action(Action::Allow), effect) | (effect, Effect::Action(Action::Allow)) => effect.clone(),

@@ -1,9 +1,9 @@
-//! The name of a deleted namespace is free again when nobody can hold a leaf with it.
+//! Frees the name of a deleted namespace once no valid leaf can contain it.
 
 use crate::{Command, State, time::Timestamp};
 
-/// The next command for each deleted namespace that needs one, and when to plan again if nothing changes. A secondary has nothing to do: it
-/// replicates the primary's namespaces.
+/// Returns the next command for each deleted namespace that needs one, and the time at which to plan again if nothing
+/// changes. A secondary has nothing to do, because it replicates the primary's namespaces.
 pub fn plan(state: &State, now: Timestamp) -> (Vec<(&str, Command)>, Option<Timestamp>) {
     let (mut commands, mut look_again) = (Vec::new(), None::<Timestamp>);
     for role in state.namespaces().filter(|_| state.primary().is_none()) {
@@ -13,7 +13,7 @@ pub fn plan(state: &State, now: Timestamp) -> (Vec<(&str, Command)>, Option<Time
         match deletion.free_at {
             Some(end) if end <= now => commands.push((role.namespace(), Command::DeleteRole { role: role.id })),
             Some(end) => look_again = Some(look_again.map_or(end, |other| other.min(end))),
-            // One that has left the federation confirms nothing any more.
+            // A datacenter that has left the federation will never confirm the deletion.
             None if deletion.unconfirmed.iter().any(|name| state.datacenters().all(|other| other.name != *name)) => {
                 let command = Command::PutRole { expected: role.modified, role: Box::new((**role).clone()) };
                 commands.push((role.namespace(), command));

@@ -1,4 +1,5 @@
-//! How long a rotation publishes its new root before activating it, so that partners can fetch the root first.
+//! Computes how long a rotation publishes its new root before activating it, so that partners (federated trust domains)
+//! can fetch the root first.
 
 use std::time::Duration;
 
@@ -10,9 +11,11 @@ use crate::{
     time::Timestamp,
 };
 
-/// The wait of a rotation away from the active root, if its new root is visible from `since`. `None` means no wait.
+/// Returns how long a rotation waits for partners if its new root has been visible since `since`. Returns `None` if it
+/// does not wait.
 ///
-/// `own_hint` is this server's refresh hint if partners poll it. Below feature level 3 it is the only hint that the server knows.
+/// `own_hint` is this server's refresh hint if partners poll it. Below feature level 3, it is the only hint that the
+/// server knows.
 pub fn partner_wait(
     state: &State,
     cause: RotationCause,
@@ -26,7 +29,7 @@ pub fn partner_wait(
     (!wait.is_zero()).then_some(wait)
 }
 
-/// When the wait of `rotation` for its published `root` ends, or `None` if the rotation does not wait.
+/// Returns the time at which `rotation` stops waiting for partners to fetch `root`, or `None` if it does not wait.
 pub(super) fn wait_ends_at(
     state: &State,
     rotation: &Rotation,
@@ -41,7 +44,7 @@ pub(super) fn wait_ends_at(
     partner_wait(state, rotation.cause, since, own_hint).map(|wait| since.plus(wait))
 }
 
-/// Whether staying on the active root is worse than cutting a partner off.
+/// Returns whether the active root must be replaced immediately, even if that cuts off a partner.
 fn is_urgent(state: &State, cause: RotationCause, active: &Root) -> bool {
     let id = active.made.id;
     matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)

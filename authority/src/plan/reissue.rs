@@ -1,5 +1,5 @@
-//! How fast leaves are issued anew when what is above them leaves: each at a moment of its own, within the time that the datacenter needs for
-//! all of them by its issuance log.
+//! Paces the early renewal of leaves whose root or issuer is being retired. Renewals are spread over the time that the
+//! datacenter needs to reissue all affected leaves, which is estimated from the issuance log.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,36 +10,38 @@ use crate::{
     root::{Ca, RootPhase},
 };
 
-/// What a datacenter is counted on to issue each second where no rate is set: half of what three servers on two cores do.
+/// The assumed issuance rate if no rate limit is set: half of the throughput of three servers on two cores.
 const PER_SECOND: u64 = 1000;
-/// How much of a set rate renewals may take: the rest is for those who have no leaf yet.
+/// The fraction of a configured rate limit that renewals may use. The rest is reserved for clients that have no leaf
+/// yet.
 const PART_OF_RATE: (u64, u64) = (4, 5);
-/// The leaves of an issuer whose server was removed are still good, and the other servers renew them beside what they do.
+/// The window for renewing the leaves of a removed server's issuer. The leaves are still valid, so the other servers
+/// renew them alongside their normal load.
 const OF_REMOVED_WITHIN: Duration = Duration::from_secs(60);
 
-/// The issuers whose leaves are to be renewed although these have not ended, and within which time.
+/// Returns the issuers whose leaves must be renewed before they expire, each with its renewal window.
 pub fn leaving(state: &State) -> BTreeMap<KeyId, Duration> {
     let within = for_all_of_retired_roots(state);
     let issuers = state.issuers().filter_map(|issuer| Some((issuer.id, renewed_within(state, issuer, within)?)));
     issuers.collect()
 }
 
-/// The same about one issuer; `None`: its leaves stay as long as they live.
+/// Returns the renewal window for one issuer's leaves, or `None` if they need no early renewal.
 pub fn leaving_within(state: &State, issuer: &KeyId) -> Option<Duration> {
     renewed_within(state, state.issuer(issuer)?, for_all_of_retired_roots(state))
 }
 
 fn renewed_within(state: &State, issuer: &Issuer, within: Duration) -> Option<Duration> {
     if is_retired(state, &issuer.root) {
-        // What is marked as not to be relied on is left at once.
+        // Leaves under a tainted root are renewed immediately.
         return Some(if state.tainted(&issuer.root).is_some() { Duration::ZERO } else { within });
     }
-    // Who has a removed server's disk has its keys: nothing that still works stands under them for long.
+    // Anyone with a removed server's disk has its keys, so its leaves should not stay in use for long.
     let is_of_removed = issuer.phase == IssuerPhase::Retired && state.member(issuer.node).is_none();
     is_of_removed.then_some(OF_REMOVED_WITHIN)
 }
 
-/// What is outstanding, by what may be issued each second.
+/// Returns the time needed to reissue all current leaves under retired roots at the assumed rate.
 fn for_all_of_retired_roots(state: &State) -> Duration {
     let issuers = state.issuers().filter(|issuer| is_retired(state, &issuer.root));
     let outstanding: u64 = issuers.map(|issuer| state.issuances().counts(&issuer.id).current).sum();
@@ -47,7 +49,7 @@ fn for_all_of_retired_roots(state: &State) -> Duration {
     Duration::from_millis(outstanding.saturating_mul(1000) / rate)
 }
 
-/// How many leaves a datacenter is counted on to issue anew each second, by its `CSRMaxPerSecond`.
+/// Returns the assumed number of leaves that a datacenter can reissue per second, given its `CSRMaxPerSecond`.
 pub fn per_second(csr_max_per_second: u32) -> u64 {
     match u64::from(csr_max_per_second) {
         0 => PER_SECOND,

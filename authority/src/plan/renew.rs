@@ -1,4 +1,5 @@
-//! When a certificate is renewed, and what a server asks for so that it can go on signing and be recognised.
+//! Computes renewal times, and plans the requests with which a server keeps its issuers and its server certificate
+//! valid.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::{
     x509::validity::Validity,
 };
 
-/// When a certificate is renewed: at 45 to 55 % of its life, spread by its key, so that certificates made together part.
+/// Returns a certificate's renewal time, which is at 45 to 55 % of its lifetime. The jitter comes from the key in
+/// `spread`, so that certificates issued together are not renewed together.
 pub fn renew_at(not_before: Timestamp, not_after: Timestamp, spread: &[u8]) -> Timestamp {
     let life = not_after.since(not_before);
     let byte = spread.first().copied().unwrap_or(128);
@@ -20,45 +22,48 @@ pub fn renew_at(not_before: Timestamp, not_after: Timestamp, spread: &[u8]) -> T
     not_before.plus(life / 1000 * share)
 }
 
-/// The same for a CA or server certificate, whose life counts from its making.
+/// Returns the renewal time of a CA or server certificate. Its lifetime is counted from the signing time, without the
+/// backdating.
 fn renew_own_at(not_before: Timestamp, not_after: Timestamp, spread: &[u8]) -> Timestamp {
     renew_at(Validity { not_before, not_after }.signed_at(), not_after, spread)
 }
 
-/// When a server asks for the issuer after this one.
+/// Returns the time at which a server requests a replacement for `issuer`.
 pub fn issuer_renewed_at(issuer: &Issuer) -> Timestamp {
     renew_own_at(issuer.not_before, issuer.not_after, &issuer.id.0)
 }
 
-/// What a server needs for one root under which leaves are or will be issued.
+/// The status of a server's issuer under one active or prepared root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnIssuer {
-    /// It has a live issuer until then; the answer is when it asks for the next.
+    /// The server has a live issuer that is not due for renewal.
     Good {
-        /// The issuer.
         issuer: KeyId,
-        /// When it asks for the next.
+        /// The time at which the server requests the next issuer.
         renew_at: Timestamp,
     },
-    /// It asks for one: there is none, or its renewal is due, or its key is gone.
+    /// The server must request an issuer, because it has none, renewal is due, or the private key is lost.
     Ask {
-        /// The root that shall sign.
+        /// The root that should sign the issuer.
         root: KeyId,
     },
-    /// Its request is in the log, and the leader has not answered.
+    /// The server's request is in the log, and the leader has not signed it yet.
     Wait {
-        /// The key of the request.
+        /// The key in the pending request.
         key: KeyId,
     },
 }
 
-/// What the server does about its issuers, for each root that signs, the active one first. `has_key`: whether the key of an issuer is here.
-/// In a secondary that does not issue under the primary's active root yet, its own active one signs nothing more there.
+/// Returns the status of the server's issuer under each root that can sign, starting with the active root. `has_key`
+/// reports whether the server has an issuer's private key.
+///
+/// A secondary skips its locally active root if the primary has already activated another one, because the primary no
+/// longer signs with the old root.
 pub fn own_issuers(state: &State, node: NodeId, now: Timestamp, has_key: impl Fn(&KeyId) -> bool) -> Vec<OwnIssuer> {
     let roots = state.roots(Ca::Mesh).bundle();
     let is_left = state.heard_activation().is_some();
     let signing = roots.iter().filter(|root| match root.phase {
-        // One that has ended signs nothing: what is asked of it would stand before what is asked of the next one.
+        // An expired root cannot sign, and a request under it would block the request under the next root.
         _ if root.made.not_after <= now => false,
         RootPhase::Prepared => true,
         RootPhase::Active => !is_left,
@@ -67,8 +72,11 @@ pub fn own_issuers(state: &State, node: NodeId, now: Timestamp, has_key: impl Fn
     signing.map(|root| own_issuer(state, node, now, &root.made.id, &has_key)).collect()
 }
 
-/// The root that the server asks for an issuer under now: one request of it is in the log at a time, the next one would take its place.
-/// `rests`: whether the server asks for none under a root, although one is due. The other roots do not wait for that one.
+/// Returns the root under which the server should request an issuer now. A server can have only one pending request,
+/// because a new request replaces the previous one.
+///
+/// `rests` reports whether the server is backing off from a root. Such a root is skipped, so that it does not block the
+/// others.
 pub fn to_ask(own: &[OwnIssuer], rests: impl Fn(&KeyId) -> bool) -> Option<KeyId> {
     let waits = own.iter().any(|own| matches!(own, OwnIssuer::Wait { .. }));
     let mut asks = own.iter().filter_map(|own| match own {
@@ -105,8 +113,9 @@ fn own_issuer(
     }
 }
 
-/// Whether by the servers' clocks an issuer has not begun, and one that is signed now would have: those were ahead for a while, and were set
-/// right since. Where the root has not begun either, or the log's time is too far ahead, the next one would be no better.
+/// Returns whether an issuer is not valid yet by the servers' clocks, while a newly signed one would be. This happens
+/// after clocks that were ahead have been corrected. A new issuer does not help if the root is not valid yet either, or
+/// if cluster time is too far ahead.
 fn is_behind_its_root(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
     let clocks = state.clock().by_clocks(now);
     let Some(root) = state.roots(Ca::Mesh).find(&issuer.root) else { return false };
@@ -117,25 +126,25 @@ fn is_behind_its_root(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
     issuer.not_before > clocks && helps
 }
 
-/// What a server does about its own record.
+/// The next step that a server takes to keep its own member record up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnRecord {
-    /// Nothing before then.
+    /// Nothing needs to be done before `renew_at`.
     Good {
-        /// When its server certificate is renewed.
+        /// The renewal time of the server certificate.
         renew_at: Timestamp,
     },
-    /// It says where it is and what it understands.
+    /// Announce the server's addresses and supported feature level.
     Announce,
-    /// It asks for a server certificate.
+    /// Request a server certificate.
     RequestCertificate,
-    /// Its request is in the log, and the leader has not answered.
+    /// Wait for the leader to sign the pending request.
     WaitForCertificate,
-    /// It is recorded no more: it was removed.
+    /// The server has been removed and no longer has a record.
     Removed,
 }
 
-/// What the server does about its own record, from where it is reached and what it understands.
+/// Plans the next step for the server's own member record, given its current addresses and supported feature level.
 pub fn own_record(
     state: &State,
     node: NodeId,
@@ -160,8 +169,8 @@ pub fn own_record(
     }
 }
 
-/// Whether a server that asks for a certificate keeps its key: it does while only the root above it is another. Whoever has missed the new
-/// root still knows it by that key.
+/// Returns whether a server reuses its key when it requests a certificate. It does so if the only reason for the
+/// request is a new server CA root. Peers that missed the new root then still recognize the server by its key.
 pub fn keeps_key(state: &State, node: NodeId, now: Timestamp) -> bool {
     let active = state.roots(Ca::Server).active().map(|root| root.made.id);
     let certificate = state.member(node).and_then(|member| member.certificate.as_ref());
@@ -171,5 +180,6 @@ pub fn keeps_key(state: &State, node: NodeId, now: Timestamp) -> bool {
     })
 }
 
-/// The longest a task sleeps before it looks again: clocks are slewed, and a restart must not depend on one long sleep.
+/// The longest time that a task sleeps before it checks again. Clocks are slewed, and a restart must not depend on one
+/// long sleep.
 pub const LOOK_AGAIN: Duration = Duration::from_secs(60);

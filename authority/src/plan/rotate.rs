@@ -1,5 +1,6 @@
-//! The next step of a rotation, from evidence: who has said that it has the root, not how much time has passed. And when a retired root
-//! leaves the bundle: when nothing anywhere depends on it.
+//! Plans the next step of a root rotation. Steps depend on which servers and datacenters have acknowledged the new
+//! root, never on elapsed time alone. The module also plans the pruning of a retired root once nothing in any
+//! datacenter depends on it.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -19,73 +20,72 @@ use crate::{
     x509::supplied::{can_bridge, is_below_another},
 };
 
-/// One step.
+/// One step of a root rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rotate {
-    /// Have the provider make the new root, and publish it.
+    /// Have the CA provider generate the new root, and publish it.
     MakeRoot {
-        /// The rotation.
+        /// The rotation's ID.
         rotation: Revision,
-        /// The rotation, as it was observed.
+        /// The revision of the rotation's record, for compare-and-set.
         expected: Revision,
-        /// The CA provider.
         provider: String,
-        /// The kind of its key.
         key_kind: KeyKind,
     },
-    /// Have the active root sign the bridge to the new one.
+    /// Have the active root cross-sign the new root.
     Bridge {
         /// The new root.
         root: KeyId,
-        /// Its record, as it was observed.
+        /// The revision of the new root's record, for compare-and-set.
         expected: Revision,
         /// The active root.
         signed_by: KeyId,
     },
-    /// Issue under the new root.
+    /// Start issuing under the new root.
     Activate {
         /// The new root.
         root: KeyId,
-        /// Its record, as it was observed.
+        /// The revision of the new root's record, for compare-and-set.
         expected: Revision,
-        /// The active root, as it was observed.
+        /// The root that the leader saw as active.
         expected_active: Option<KeyId>,
     },
-    /// Give the rotation up: its root was made while the clocks were ahead, and nothing that it signed would be valid.
+    /// Abandon the rotation. Its root was generated while the clocks were ahead, so nothing signed under it would be
+    /// valid yet.
     Abandon {
-        /// The rotation.
+        /// The rotation's ID.
         rotation: Revision,
-        /// When its root begins.
+        /// The time from which the new root is valid.
         begins_at: Timestamp,
     },
-    /// Every datacenter that can be reached issues under the new root.
+    /// Finish the rotation, because every reachable datacenter issues under the new root.
     Finish {
-        /// The rotation.
+        /// The rotation's ID.
         rotation: Revision,
-        /// The rotation, as it was observed.
+        /// The revision of the rotation's record, for compare-and-set.
         expected: Revision,
     },
 }
 
-/// What a rotation waits for.
+/// A condition that blocks a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waits {
-    /// An operator has it stand still.
+    /// An operator has paused the rotation.
     Paused,
-    /// This datacenter is not so far.
+    /// The local datacenter is not ready.
     Here(LacksHere),
-    /// Another datacenter is not so far.
+    /// Another datacenter is not ready.
     Datacenter {
-        /// Which.
         name: Name,
-        /// When it was heard last; `None`: never.
+        /// The time of the datacenter's last report, or `None` if it has never reported.
         heard_at: Option<Timestamp>,
-        /// What it has not.
+        /// The prerequisite that the datacenter is missing.
         lacks: Lacks,
-        /// Whether its agents have the root that is active: the bridge leads back by one root, and no further.
+        /// Whether the datacenter's agents have the active root. The cross-signed certificate reaches back only one
+        /// root, so it does not help agents with an older one.
         has_active: bool,
     },
-    /// Nobody has answered for `ack_timeout`: an operator decides.
+    /// `ack_timeout` has passed with acknowledgements still missing, so an operator must decide how to proceed.
     Decision,
     /// Partners may not have fetched the new root yet.
     Partners {
@@ -94,35 +94,34 @@ pub enum Waits {
     },
 }
 
-/// What this datacenter has not yet.
+/// A prerequisite for activating a root that the local datacenter is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LacksHere {
-    /// Agents do not have the new root.
+    /// Some agents do not have the new root.
     Agents {
-        /// The servers that have not told that all of theirs have it.
+        /// The servers that have not reported that all their agents have the new root.
         servers: Vec<Name>,
-        /// How many agents lag, as far as the servers have told.
+        /// The number of lagging agents that the servers have reported.
         lagging: u64,
-        /// Some of them.
+        /// The names of some of the lagging agents.
         named: Vec<Name>,
     },
-    /// Servers have no issuer under the new root.
+    /// Some servers have no issuer under the new root.
     Issuers {
-        /// Which.
         servers: Vec<Name>,
     },
 }
 
-/// What a datacenter has not.
+/// A rotation prerequisite that another datacenter is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lacks {
-    /// It has not told that it has the new root in its bundle.
+    /// The datacenter has not reported that the new root is in its trust bundle.
     Root,
-    /// Agents there do not have it.
+    /// Some of the datacenter's agents do not have the new root.
     Agents,
-    /// Servers there have no issuer under it.
+    /// Some of the datacenter's servers have no issuer under the new root.
     Issuers,
-    /// It does not issue under it.
+    /// The datacenter does not issue under the new root yet.
     Activation,
 }
 
@@ -137,17 +136,17 @@ impl fmt::Display for Lacks {
     }
 }
 
-/// What is to be done about a rotation.
+/// The next step of a rotation, or the conditions that block it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Next {
     /// The next step, if it can be taken now.
     pub step: Option<Rotate>,
-    /// What it waits for otherwise.
+    /// The conditions that block the rotation if `step` is `None`.
     pub waits: Vec<Waits>,
 }
 
 impl Next {
-    /// The end of the partner wait, while the rotation is in it.
+    /// Returns the end of the wait for partners, if the rotation is waiting for them.
     pub fn partner_wait_until(&self) -> Option<Timestamp> {
         self.waits.iter().find_map(|waits| match waits {
             Waits::Partners { until } => Some(*until),
@@ -156,8 +155,8 @@ impl Next {
     }
 }
 
-/// The next step of the rotation under way. `absent`: the servers of this datacenter that have not answered their leader for a while.
-/// `own_hint` is this server's refresh hint if partners poll it.
+/// Plans the next step of the running rotation. `absent` holds the local servers that have not responded to the leader
+/// for a while. `own_hint` is this server's refresh hint if partners poll it.
 pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint: Option<Duration>) -> Next {
     let Some(rotation) = state.rotation() else { return Next::default() };
     if let Some((provider, key_kind)) = &rotation.to_make {
@@ -201,7 +200,8 @@ fn before_activation(
     }
     let mut waits: Vec<Waits> = here.into_iter().map(Waits::Here).collect();
     if !is_waived {
-        // Who follows an activation that is forgotten here takes over no root before this one is active.
+        // Skip datacenters whose activation number is ahead of this restored primary's. They accept no new roots until
+        // this root is activated.
         let others = state.datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
         let others = others.map(|other| (&other.name, state.standing_of(&other.name)));
         waits.extend(others.filter_map(|(name, heard)| {
@@ -211,7 +211,7 @@ fn before_activation(
             let heard_at = heard.map(|heard| heard.heard_at);
             Some(Waits::Datacenter { name: name.clone(), heard_at, lacks, has_active })
         }));
-        // Without issuers of its own servers it could not issue, whatever an operator decides.
+        // An operator cannot override missing local issuers, because this datacenter could not issue without them.
         let is_decidable = waits.iter().any(|waits| !matches!(waits, Waits::Here(LacksHere::Issuers { .. })));
         if is_decidable && rotation.began_at.plus(rotation.ack_timeout) <= now {
             waits.push(Waits::Decision);
@@ -227,7 +227,7 @@ fn before_activation(
     waits
 }
 
-/// What this datacenter has not, and must have before it issues under a root.
+/// Returns the prerequisites that the local datacenter must still meet before it can issue under `root`.
 fn lacks_here(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<LacksHere> {
     let mut lacks = Vec::new();
     let there = || state.members().filter(|member| !absent.contains(&member.node));
@@ -248,7 +248,7 @@ fn lacks_here(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<Lack
     lacks
 }
 
-/// What a datacenter must have before a root is activated.
+/// Returns the first prerequisite that another datacenter must still meet before `root` is activated.
 fn lacks_before(heard: Option<&HeardStanding>, root: &KeyId) -> Option<Lacks> {
     match heard.and_then(|heard| heard.standing.of_root(root)) {
         None => Some(Lacks::Root),
@@ -258,8 +258,8 @@ fn lacks_before(heard: Option<&HeardStanding>, root: &KeyId) -> Option<Lacks> {
     }
 }
 
-/// After the activation: the other datacenters follow it, each when it can. One that is not heard, or takes longer than is waited for,
-/// does so behind the rotation.
+/// Plans the phase after activation, in which each other datacenter switches to the new root when it is ready. A
+/// datacenter that is unreachable or exceeds `ack_timeout` switches after the rotation has finished.
 fn flip(state: &State, now: Timestamp, rotation: &Rotation, root: &Root) -> Next {
     let behind = state.datacenters().filter_map(|other| {
         let heard = state.standing_of(&other.name)?;
@@ -281,16 +281,16 @@ fn flip(state: &State, now: Timestamp, rotation: &Rotation, root: &Root) -> Next
     Next { step: None, waits }
 }
 
-/// Why the active root is not rotated away from by itself, although rotations are scheduled: an operator does it.
+/// The reason why the schedule does not rotate the active root. An operator must rotate it instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Held {
-    /// It stands below an operator's own root: a successor that is made here would leave that.
+    /// The root is an intermediate under the operator's own CA, and a generated successor would not chain to that CA.
     BelowAnother,
-    /// Its path length has no room for a bridge: verifiers without an agent would fail.
+    /// The root's path length constraint does not allow cross-signing, so verifiers without an agent would fail.
     NoRoomForBridge,
 }
 
-/// Why the schedule does nothing, if there is one.
+/// Returns the reason why scheduled rotation is blocked, or `None` if there is no schedule or nothing blocks it.
 pub fn held(state: &State) -> Option<Held> {
     state.rotation_period().and_then(|_| state.roots(Ca::Mesh).active()).and_then(|active| held_back(active))
 }
@@ -302,20 +302,21 @@ fn held_back(active: &Root) -> Option<Held> {
     (!can_bridge(&active.made)).then_some(Held::NoRoomForBridge)
 }
 
-/// The rotation that is due by itself: by the schedule, if there is one, or because the active root is not valid yet.
+/// Returns the rotation that should start automatically, either on schedule or because the active root is not valid
+/// yet.
 pub fn due(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let active = state.roots(Ca::Mesh).active()?;
-    // By the clocks, as whoever verifies sees it.
+    // Use the servers' clocks, because they match what verifiers see.
     let begins_later = state.supports(CLOCKS) && active.made.not_before > state.clock().by_clocks(now);
     let is_free = state.rotation().is_none() && state.primary().is_none() && !state.is_halted();
-    // A clock that was wrong makes no rotation due.
+    // Do not start a rotation based on a cluster time that may be wrong.
     let is_free = is_free && !state.clock().is_in_doubt(now);
     let is_free = is_free && state.check_room_to_retire().is_ok();
     let has_ended = active.made.not_after <= now;
     let is_free = is_free
         && match held_back(active) {
             None => true,
-            // Nothing leads from a root that is not valid now.
+            // A root that is not currently valid would not cross-sign anyway, so its path length does not matter.
             Some(Held::NoRoomForBridge) => has_ended || begins_later,
             Some(Held::BelowAnother) => false,
         };
@@ -328,7 +329,8 @@ pub fn due(state: &State, now: Timestamp) -> Option<RotationRequest> {
         cause,
         expected_active: active.made.id,
         wanted,
-        // Whoever knows only a root that is not valid now follows nothing from it.
+        // Cross-signing is useless if the active root is not currently valid, because verifiers cannot build a path to
+        // it.
         is_bridged: !has_ended && !begins_later,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
@@ -339,19 +341,21 @@ fn due_cause(active: &Root, period: Duration, now: Timestamp) -> Option<Rotation
     if active.phase_since.plus(period) <= now {
         return Some(RotationCause::Schedule);
     }
-    // One that was made while the log's time was ahead begins hours before that, and may live for no longer than those.
+    // Count from the activation. A root generated while cluster time was ahead is dated hours earlier, and its TTL may
+    // be no longer than that gap.
     let from = active.made.not_before.max(active.phase_since);
     (life_percent(from, active.made.not_after, now) >= EXPIRY_PERCENT).then_some(RotationCause::Expiry)
 }
 
-/// How much of a certificate's life has passed, in percent.
+/// Returns the percentage of a certificate's lifetime that has elapsed.
 pub fn life_percent(not_before: Timestamp, not_after: Timestamp, now: Timestamp) -> u32 {
     let (life, lived) = (not_after.since(not_before).as_millis(), now.since(not_before).as_millis());
     let percent = lived.saturating_mul(100).checked_div(life).unwrap_or(100);
     u32::try_from(percent.min(100)).unwrap_or(100)
 }
 
-/// In a secondary: the activation of the primary under which issuing may go on here.
+/// In a secondary, returns the number of the primary's pending activation once this datacenter is ready to issue under
+/// that root.
 pub fn follow(state: &State, absent: &BTreeSet<NodeId>) -> Option<u64> {
     let heard = state.heard_activation()?;
     let standing = state.own_standing(|node| absent.contains(&node));
@@ -359,25 +363,25 @@ pub fn follow(state: &State, absent: &BTreeSet<NodeId>) -> Option<u64> {
     (standing.is_acknowledged && standing.has_issuers).then_some(heard.activation)
 }
 
-/// In a secondary: what it waits for before it issues under the root that the primary has activated.
+/// In a secondary, returns the prerequisites that are still missing before it can issue under the root that the primary
+/// has activated.
 pub fn follow_waits(state: &State, absent: &BTreeSet<NodeId>) -> Vec<LacksHere> {
     let root = state.heard_activation().and_then(|heard| state.roots(Ca::Mesh).find(&heard.root));
     root.map(|root| lacks_here(state, root, absent)).unwrap_or_default()
 }
 
-/// A retired root that nothing depends on any more.
+/// A retired root that can be pruned because nothing depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prune {
-    /// The root.
     pub root: KeyId,
-    /// Its record, as it was observed.
+    /// The revision of the root's record, for compare-and-set.
     pub expected: Revision,
 }
 
-/// The retired roots that leave the bundle now, and when it is to be looked at again although nothing is heard.
+/// Returns the retired roots that can be pruned now, and the time at which to check again if no new reports arrive.
 pub fn prune(state: &State, now: Timestamp) -> (Vec<Prune>, Option<Timestamp>) {
     let (mut prunes, mut look_again) = (Vec::new(), None::<Timestamp>);
-    // What has ended by a clock that was wrong may be in use.
+    // Leaves that have expired by an unreliable cluster time may still be in use.
     if state.primary().is_some() || state.clock().is_in_doubt(now) {
         return (prunes, look_again);
     }
@@ -395,8 +399,8 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<Prune>, Option<Timestamp>) {
     (prunes, look_again)
 }
 
-/// The retired roots whose keys are in other hands and under which no leaf is in use any more: they leave the bundle although leaves that
-/// were left have not ended. And whether there are some that wait for that.
+/// Returns the compromised retired roots that have no leaves in use, and whether any others still do. The returned
+/// roots leave the trust bundle even though their superseded leaves have not expired.
 pub fn compromised(state: &State) -> (Vec<KeyId>, bool) {
     if state.primary().is_some() {
         return (Vec::new(), false);
@@ -408,5 +412,5 @@ pub fn compromised(state: &State) -> (Vec<KeyId>, bool) {
     (drained.iter().map(|root| root.made.id).collect(), !left.is_empty())
 }
 
-/// The most lagging agents that are named.
+/// Maximum number of lagging agents that are listed by name.
 const NAMED_MAX: usize = 16;

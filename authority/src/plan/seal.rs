@@ -1,4 +1,5 @@
-//! What is sealed has a slot of each recorded server and of no other. A new server gets its slots before it is promoted.
+//! Keeps every sealed secret encrypted to exactly the current set of servers. A new server is added as a recipient
+//! before it is promoted to voter.
 
 use std::{fmt, sync::Arc};
 
@@ -9,19 +10,19 @@ use crate::{
     root::{Ca, Root, SealedKey},
 };
 
-/// A record of the state that has something sealed to the servers, as it was observed.
+/// A record in the replicated state that may contain a secret sealed to the servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sealed {
-    /// A root with its key.
+    /// A root, whose private key is sealed.
     Root(Ca, Arc<Root>),
-    /// A CA provider with its settings.
+    /// A CA provider, whose settings are sealed.
     Provider(Arc<OutsideProvider>),
-    /// A root that waits for a company's signature, with its key.
+    /// A root that is waiting for a company CA's signature, whose private key is sealed.
     RequestedRoot(Arc<RequestedRoot>),
 }
 
 impl Sealed {
-    /// What is sealed; `None`: a provider outside of the servers holds the key.
+    /// Returns the sealed secret, or `None` if an external provider holds the key.
     pub fn key(&self) -> Option<&SealedKey> {
         match self {
             Self::Root(_, root) => root.made.sealed_key.as_ref(),
@@ -42,18 +43,17 @@ impl fmt::Display for Sealed {
     }
 }
 
-/// Something sealed whose slots are not those of the recorded servers.
+/// A sealed secret whose recipients differ from the current set of servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reseal {
-    /// What it is.
     pub sealed: Sealed,
-    /// Who shall be able to open it.
+    /// The servers that must be able to unseal the secret, with their age recipients.
     pub slots: Vec<(NodeId, String)>,
     /// The operator's recovery recipient.
     pub recovery: Option<String>,
 }
 
-/// Every record that may have something sealed to the servers.
+/// Returns every record that may contain a secret sealed to the servers.
 pub fn sealed(state: &State) -> impl Iterator<Item = Sealed> + '_ {
     let roots = [Ca::Server, Ca::Mesh].into_iter();
     let roots = roots.flat_map(|ca| state.roots(ca).bundle().into_iter().map(move |root| Sealed::Root(ca, root)));
@@ -61,7 +61,7 @@ pub fn sealed(state: &State) -> impl Iterator<Item = Sealed> + '_ {
     roots.chain(providers).chain(state.requested_root().cloned().map(Sealed::RequestedRoot))
 }
 
-/// What to seal anew.
+/// Returns the secrets that must be resealed.
 pub fn plan(state: &State) -> Vec<Reseal> {
     let slots = state.sealing_slots();
     let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
@@ -70,7 +70,7 @@ pub fn plan(state: &State) -> Vec<Reseal> {
     outdated.map(|sealed| Reseal { sealed, slots: slots.clone(), recovery: recovery.clone() }).collect()
 }
 
-/// Whether the server has a slot of everything that is sealed: only then may it become a voter.
+/// Returns whether the server is a recipient of every sealed secret. Only then may it become a voter.
 pub fn can_unseal_everything(state: &State, node: NodeId) -> bool {
     sealed(state).all(|sealed| sealed.key().is_none_or(|key| key.has_slot(node)))
 }

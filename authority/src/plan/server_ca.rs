@@ -1,6 +1,6 @@
-//! The server CA gets another root before the present one ends, and when an operator wants it. Nobody waits for anybody: the former root
-//! signs a certificate of the new one, which every server shows from then on, and the servers of a datacenter know each other by their
-//! recorded keys, whichever root has signed for them.
+//! Plans the replacement of the server CA's root, before it expires or at an operator's request. The replacement does
+//! not wait for acknowledgements. The old root cross-signs the new one, and every server presents that certificate from
+//! then on. Servers within a datacenter authenticate each other by their recorded keys, regardless of the signing root.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,39 +13,40 @@ use crate::{
     time::Timestamp,
 };
 
-/// Whoever asks for another root again within this time means the same one: his answer was lost. What servers show leads from a root of two
-/// replacements ago, and not from older ones.
+/// A second replacement request within this window is treated as a retry after a lost response. This matters because
+/// the chain that servers present reaches back only two replacements.
 const SAME_WITHIN: Duration = Duration::from_secs(600);
 
-/// Whether the root was replaced just now.
+/// Returns whether the root was replaced so recently that another replacement request counts as a retry.
 pub fn is_just_replaced(state: &State, now: Timestamp) -> bool {
     let active = state.roots(Ca::Server).active();
     active.is_some_and(|root| root.activation > 1 && now.since(root.phase_since) < SAME_WITHIN)
 }
 
-/// When the active root expired, if it has. An expired root cannot cross-sign its successor.
+/// Returns the active root's expiry time if it has expired. An expired root cannot cross-sign its successor.
 pub fn expired_at(state: &State, now: Timestamp) -> Option<Timestamp> {
     state.roots(Ca::Server).active().map(|root| root.made.not_after).filter(|not_after| *not_after <= now)
 }
 
-/// One step.
+/// One maintenance step for the server CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerCa {
-    /// Make another root: this one ends.
+    /// Generate a new root, because the active one expires soon or is not valid yet.
     Replace,
-    /// Take a former root out of the bundle.
+    /// Remove a retired root from the bundle.
     Prune {
-        /// The root.
         root: KeyId,
-        /// Its record, as it was observed.
+        /// The revision of the root's record, for compare-and-set.
         expected: Revision,
     },
 }
 
-/// The next step. `absent`: the servers that have not answered their leader for a while. They come back by their keys.
+/// Plans the next step for the server CA. `absent` holds the servers that have not responded to the leader for a while.
+/// The plan does not wait for them, because they can reconnect with their recorded keys.
 pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Option<ServerCa> {
     let roots = state.roots(Ca::Server);
-    // A root that is made while the clocks may be wrong begins when nobody else trusts it yet, and one that has ended by them may live.
+    // Do nothing while the clocks may be wrong: a new root could be dated in the future, and a root that looks expired
+    // may still be valid.
     let active = roots.active().filter(|_| state.supports(SERVER_CA) && !state.clock().is_in_doubt(now))?;
     let is_left = |root: &KeyId| {
         let present = state.members().filter(|member| !absent.contains(&member.node));
@@ -58,7 +59,7 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
     }
     let life = active.made.not_after.since(active.made.not_before);
     let ends_soon = now >= active.made.not_before.plus(life * EXPIRY_PERCENT / 100);
-    // It was made while the clocks were wrong, and can sign nothing until then.
+    // A root that was generated while the clocks were ahead cannot sign until it becomes valid.
     let begins_later = active.made.not_before > now;
     (ends_soon || begins_later).then_some(ServerCa::Replace)
 }

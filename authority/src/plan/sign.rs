@@ -1,4 +1,4 @@
-//! Requests that wait for the leader's signature: server certificates and issuers.
+//! Lists the requests for server certificates and issuers that are waiting for the leader's signature.
 
 use std::sync::Arc;
 
@@ -9,29 +9,27 @@ use crate::{
     root::{Ca, Root, RootPhase},
 };
 
-/// A server certificate to sign.
+/// A server certificate that the leader must sign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignServerCertificate {
-    /// The server that asked.
+    /// The requesting server.
     pub member: Arc<Member>,
-    /// What it asked for.
     pub request: ServerCertificateRequest,
-    /// The root that signs.
+    /// The signing root.
     pub root: Arc<Root>,
 }
 
-/// An issuer to sign.
+/// An issuer that the leader must sign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignIssuer {
-    /// The server that asked.
+    /// The requesting server.
     pub member: Arc<Member>,
-    /// What it asked for.
     pub request: Arc<IssuerRequest>,
-    /// The root that signs.
+    /// The signing root.
     pub root: Arc<Root>,
 }
 
-/// The server certificates to sign, under the active root of the server CA.
+/// Returns the server certificates to sign under the server CA's active root.
 pub fn server_certificates(state: &State) -> Vec<SignServerCertificate> {
     let Some(root) = state.roots(Ca::Server).active() else { return Vec::new() };
     let waiting = state.members().filter_map(|member| member.request.as_ref().map(|request| (member, request)));
@@ -44,12 +42,13 @@ pub fn server_certificates(state: &State) -> Vec<SignServerCertificate> {
         .collect()
 }
 
-/// The issuers that this datacenter signs, each under the root that its server asked for: none in a secondary.
+/// Returns the issuers that this datacenter must sign, each under the root that its server requested. A secondary signs
+/// none.
 pub fn issuers(state: &State) -> Vec<SignIssuer> {
     if state.primary().is_some() { Vec::new() } else { requested_issuers(state) }
 }
 
-/// The issuers that servers of this datacenter wait for, whoever signs them.
+/// Returns the pending issuer requests of this datacenter's servers, regardless of which datacenter signs them.
 pub fn requested_issuers(state: &State) -> Vec<SignIssuer> {
     let waiting = state.issuer_requests().filter_map(|request| {
         let root = state.roots(Ca::Mesh).find(&request.root)?;

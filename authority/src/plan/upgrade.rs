@@ -1,31 +1,33 @@
-//! How far an upgrade is: servers of a newer release run beside older ones, and the feature level stays until an operator finishes.
+//! Reports the progress of a rolling upgrade. Servers on a newer release run alongside older ones, and the feature
+//! level stays unchanged until an operator finishes the upgrade.
 
 use crate::{State, id::FeatureLevel, spiffe::Name};
 
-/// An upgrade, as the servers' own records tell it.
+/// The progress of an upgrade, derived from the servers' member records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// The level in use.
+    /// The datacenter's current feature level.
     pub level: FeatureLevel,
-    /// The highest level that a server supports.
+    /// The highest level that any server supports.
     pub newest: FeatureLevel,
-    /// The servers that support less, and how much: the level cannot be raised before they run a newer release or are removed.
+    /// The servers that do not support `newest`, with the levels that they do support. They must be upgraded or removed
+    /// before the level can be raised.
     pub older: Vec<(Name, FeatureLevel)>,
 }
 
 impl Upgrade {
-    /// Whether some server supports more than is in use.
+    /// Returns whether any server supports a higher level than the current one.
     pub fn is_under_way(&self) -> bool {
         self.newest > self.level
     }
 
-    /// Whether the level can be raised now.
+    /// Returns whether the level can be raised now.
     pub fn can_finish(&self) -> bool {
         self.is_under_way() && self.older.is_empty()
     }
 }
 
-/// How far the upgrade is.
+/// Returns the progress of the upgrade.
 pub fn upgrade(state: &State) -> Upgrade {
     let level = state.feature_level();
     let newest = state.members().map(|member| member.supports).max().unwrap_or(level);

@@ -17,22 +17,21 @@ pub struct SpiffeUri {
 }
 
 impl SpiffeUri {
-    /// The trust domain.
     pub const fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
 
-    /// The path with its leading slash. It is empty for the ID of the trust domain itself.
+    /// Returns the path with its leading slash. The path is empty for the ID of the trust domain itself.
     pub fn path(&self) -> &str {
         &self.text[SCHEME.len() + self.trust_domain.as_str().len()..]
     }
 
-    /// The full ID.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// The parsed ID, if its path has one of the forms that carrack issues. The caller must still compare the trust domain.
+    /// Converts the ID if its path is in one of the formats that carrack issues. The caller must still compare the
+    /// trust domain.
     pub fn to_spiffe_id(&self) -> Option<SpiffeId> {
         self.text.parse().ok()
     }
