@@ -2,7 +2,7 @@
 
 use std::{env, path::Path, process::Command};
 
-/// Names the commit in a build from a source archive.
+/// The environment variable that supplies the commit when building from a source archive.
 const COMMIT_VARIABLE: &str = "CARRACK_BUILD_COMMIT";
 
 fn main() {
@@ -26,7 +26,7 @@ fn commit_of_checkout() -> Option<String> {
     git(&["rev-parse", "--short=12", "HEAD"])
 }
 
-/// The output of a git command, or `None` if git is missing or fails.
+/// Returns the output of a git command, or `None` if git is missing or fails.
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())

@@ -1,4 +1,6 @@
-//! The `carrack` command: what it takes, and which exit code it ends with: 0 done, 1 failed, 2 used wrongly.
+//! The `carrack` command line: argument parsing and dispatch to subcommands.
+//!
+//! The exit code is 0 on success, 1 on failure, 2 for a usage error, and 3 if `status --quiet` finds a problem.
 
 pub mod acl;
 pub mod agent;
@@ -46,7 +48,8 @@ use error::{CliError, redaction::without_secrets};
 use namespace::class::NamespaceClass;
 use output::{Format, Output};
 
-/// One line that starts with the version number, which scripts read as the second word of `carrack --version`.
+/// The text of `carrack --version`, on one line. It starts with the version number, which scripts read as the second
+/// word of the output.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
         "{} (commit {}, feature level {}, cargo features: {})",
@@ -61,7 +64,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 #[derive(Parser)]
 #[command(name = "carrack", version = VERSION.as_str(), propagate_version = true, max_term_width = 120)]
 pub struct Cli {
-    /// Form of the output
+    /// Output format
     #[arg(
         long,
         global = true,
@@ -72,90 +75,90 @@ pub struct Cli {
         help_heading = "Output"
     )]
     pub format: Format,
-    /// Where the server is.
+    /// Flags for connecting to a server.
     #[command(flatten)]
     pub connection: ConnectionArgs,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// The top-level subcommands.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Run two datacenters of three servers and an agent each in this process: a first look, and a place to develop against
+    /// Run a local development environment in one process: two datacenters, each with three servers and an agent
     Dev(server::DevArgs),
     /// Run a server
     Server(Box<server::ServerArgs>),
-    /// Run the agent of this host, and show and remove agents
+    /// Run an agent on this host, or inspect, list and remove agents
     Agent(agent::AgentArgs),
-    /// Show leader, log, CA and servers of the datacenter, and what is wrong
+    /// Show the datacenter's leader, Raft log, CA, servers and current problems
     Status {
-        /// Print problems only, and end with 3 if there are any: for scripts
+        /// Print only problems, and exit with code 3 if there are any (for scripts)
         #[arg(short, long)]
         quiet: bool,
     },
     /// List and remove servers
     #[command(subcommand)]
     Members(members::MembersCommand),
-    /// Create tokens with which servers and agents join
+    /// Manage the one-time join tokens for servers and agents
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Show and finish an upgrade of the datacenter's servers
+    /// Show the status of a rolling upgrade of the servers, or finish it
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Compare the log's time with the servers' clocks, and correct it
+    /// Compare cluster time (the timestamps in the Raft log) with the servers' clocks, and correct it
     #[command(subcommand)]
     Clock(clock::ClockCommand),
-    /// Connect datacenters into one trust domain
+    /// Federate datacenters into one trust domain
     #[command(subcommand)]
     Federation(federation::FederationCommand),
-    /// Show and manage the CA
+    /// Inspect and manage the CA: roots, configuration, rotation and revocation
     #[command(subcommand)]
     Ca(ca::CaCommand),
-    /// Get, list and revoke leaves
+    /// Request, list and revoke leaf certificates
     #[command(subcommand)]
     Leaf(leaf::LeafCommand),
-    /// Manage services: the DNS names in their leaves
+    /// Manage the DNS names in services' certificates
     #[command(subcommand)]
     Service(service::ServiceCommand),
-    /// Get JWT-SVIDs, and manage the keys that sign them
+    /// Request JWT-SVIDs and manage their signing keys
     #[command(subcommand)]
     Jwt(jwt::JwtCommand),
-    /// Show the trust bundle, and trust other trust domains
+    /// Show the trust bundle and manage federation with other trust domains
     #[command(subcommand)]
     Bundle(bundle::BundleCommand),
-    /// Request a leaf for a CSR, and print leaf and chain
+    /// Sign a CSR and print the leaf certificate with its chain
     Sign(leaf::SignArgs),
-    /// Manage tokens, policies, roles and logins
+    /// Manage ACL tokens, policies, roles, auth methods and binding rules
     #[command(subcommand)]
     Acl(acl::AclCommand),
-    /// Manage namespaces: teams with services, tokens, policies and intentions of their own
+    /// Manage namespaces, which give each team its own services, tokens, policies and intentions
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
-    /// Log in with the platform's token of this workload, and receive an ACL token
+    /// Exchange a workload's platform token, such as a Kubernetes service account token, for an ACL token
     Login(login::LoginArgs),
-    /// Log out: delete the token of a login
+    /// Delete the ACL token that `carrack login` created
     Logout,
-    /// Manage intentions: which service may reach which
+    /// Manage intentions, the rules that allow or deny connections between services
     #[command(subcommand)]
     Intention(intention::IntentionCommand),
-    /// Show who talks to whom, and what has decided on it
+    /// Show observed traffic between services, and which intention allowed or denied it
     Edges(intention::traffic::EdgesArgs),
-    /// Run the proxy of a service whose program speaks no TLS
+    /// Run an mTLS sidecar proxy for a service that does not support TLS itself
     Proxy(proxy::ProxyArgs),
-    /// Configure Envoy as the proxy of a service
+    /// Configure Envoy as a service's sidecar proxy
     #[command(subcommand)]
     Envoy(proxy::envoy::EnvoyCommand),
-    /// Read the issuance log
+    /// Read the issuance log, the audit record of issued certificates
     #[command(subcommand)]
     Issuance(issuance::IssuanceCommand),
-    /// Check and show the configuration of a server or agent
+    /// Validate or show the configuration of a server or agent
     #[command(subcommand)]
     Config(config::ConfigCommand),
 }
 
-/// Runs the command line of this process.
+/// Runs the CLI with this process's arguments, environment and standard streams.
 pub fn main() -> ExitCode {
     let text =
         |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned()));
@@ -163,7 +166,7 @@ pub fn main() -> ExitCode {
     run(std::env::args_os(), &environment, &mut io::stdout(), &mut io::stderr())
 }
 
-/// Runs a command line with an environment; output and errors go to the writers.
+/// Runs the CLI with the given arguments and environment, writing to `output` and `errors`.
 pub fn run(
     arguments: impl IntoIterator<Item = OsString>,
     environment: &BTreeMap<String, String>,
@@ -178,7 +181,7 @@ pub fn run(
         Err(error) => {
             let is_help = !error.use_stderr();
             let text = error.render().to_string();
-            // Nobody is left to tell if this fails.
+            // There is nowhere to report a failure of this write.
             let _ = if is_help {
                 output.write_all(text.as_bytes())
             } else {
@@ -191,17 +194,18 @@ pub fn run(
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
-        // They stand on the output.
+        // The problems have already been printed to standard output.
         Err(error @ CliError::Problems) => ExitCode::from(error.exit_code()),
         Err(error) => {
-            // Nobody is left to tell if this fails.
+            // There is nowhere to report a failure of this write.
             let _ = errors.write_all(error.redacted_report(redact).as_bytes());
             ExitCode::from(error.exit_code())
         }
     }
 }
 
-/// clap quotes the rejected argument verbatim. If that has a line break, its lines are indistinguishable from clap's own.
+/// Sanitizes a clap usage error for the terminal. clap quotes the rejected argument verbatim, so the lines of a
+/// multi-line argument would otherwise look like clap's own.
 fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
     let quotes_line_break = error
         .context()
@@ -235,14 +239,14 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         command => {
             let client = connect()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|source| CliError::Setup { what: "the runtime", source: source.into() })?;
+            let runtime = runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?;
             runtime.block_on(ask(command, &client, output))?;
             output.flush()
         }
     }
 }
 
-/// Runs a command that speaks to a server.
+/// Runs a command that sends requests to a server.
 async fn ask(command: &Command, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     match command {
         Command::Status { quiet: false } => status::run(client, output).await,
@@ -268,10 +272,10 @@ async fn ask(command: &Command, client: &Client, output: &mut Output<'_>) -> Res
         Command::Config(command) => command.run(output),
         Command::Agent(arguments) => match &arguments.command {
             Some(command) => command.run(client, output).await,
-            None => unreachable!("it runs, and is handled before a client is made"),
+            None => unreachable!("`carrack agent` without a subcommand is dispatched before the client is created"),
         },
         Command::Dev(_) | Command::Server(_) | Command::Proxy(_) | Command::Envoy(_) => {
-            unreachable!("they ask no server, and are handled before a client is made")
+            unreachable!("commands that need no server are dispatched before the client is created")
         }
     }
 }

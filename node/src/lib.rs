@@ -1,4 +1,4 @@
-//! The command line. Servers and agents come from the crates below `node/`.
+//! The `carrack` command line. The server and agent are implemented in the crates under `node/`.
 
 pub mod cli;
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! The `carrack` command.
+//! The `carrack` binary.
 
 use std::process::ExitCode;
 
-/// A leaf costs some hundred small allocations on three servers: the system's allocator took a sixth of the time of the async threads.
+/// Issuing one certificate takes a few hundred small allocations across three servers. With the system allocator, they
+/// took a sixth of the async threads' time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,7 @@
-//! The WAN port (8302): what servers of other datacenters may ask for. Who they are, their certificate has shown; what they may ask for
-//! is about their own datacenter alone, or carries a client's own token.
+//! The gRPC services on the WAN port (8302), which servers of other datacenters call over mTLS.
+//!
+//! The client certificate identifies the caller. A request either concerns only the caller's own datacenter, or is
+//! forwarded for a client and carries that client's ACL token.
 
 mod forwarded_requests;
 pub(crate) mod quotas;
@@ -49,27 +51,26 @@ use crate::{
     rpcs::{Answers, rpcs},
 };
 
-/// The largest request of another datacenter: one of its clients' with the largest body, path and headers that the edge reads. Memory for
-/// it is taken before anybody's share is asked.
+/// Maximum size of a request from another datacenter. It fits a forwarded client request with the largest body, path
+/// and headers that the HTTP API accepts. This memory is allocated before any quota is checked.
 pub(crate) const REQUEST_BYTES_MAX: usize = 256 * 1024;
-/// How often an idle connection is probed, and how long it has to answer.
+/// Interval between HTTP/2 keepalive pings on an idle connection, and the timeout for each ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// Tells a service who sends each request.
+/// A gRPC interceptor that attaches the caller's identity to each request.
 type Named = fn(Request<()>) -> Result<Request<()>, Status>;
 
-/// What the service needs.
+/// The dependencies of the WAN services.
 pub struct WanParts {
-    /// The replicated log.
     pub log: Arc<ReplicaLog>,
-    /// Whoever keeps the roots' keys.
+    /// Signs issuer certificates with the root key.
     pub signer: Arc<dyn IssuerSigner>,
-    /// What each datacenter may do at once.
+    /// The rate and concurrency limits of each calling datacenter.
     pub shares: Arc<Shares>,
-    /// Turns true when the server stops: what lasts ends then.
+    /// Becomes true when the server shuts down, which closes streams and blocking queries.
     pub stopped: watch::Receiver<bool>,
 }
 
-/// The service on one server.
+/// The `Wan` gRPC service: signs issuers for other datacenters, streams tables to them, and records their reports.
 pub struct WanService {
     parts: WanParts,
 }
@@ -79,12 +80,12 @@ impl WanService {
         Self { parts }
     }
 
-    /// What the other service of the port needs.
+    /// Returns the dependencies, which the other services on the WAN port share.
     pub const fn parts(&self) -> &WanParts {
         &self.parts
     }
 
-    /// Commits what a datacenter says of itself.
+    /// Commits a command with information that another datacenter reported about itself.
     async fn record(&self, command: Command) -> Result<(), Status> {
         let outcome = self.parts.log.propose(command, carrack_daemon::server::reconciler::PROPOSE_WITHIN).await;
         let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -92,7 +93,8 @@ impl WanService {
     }
 }
 
-/// A gRPC server with this port's limits. It has no limit on the time of a request: streams last, and blocking queries wait.
+/// Returns a gRPC server builder with the WAN port's limits. There is no request timeout, because streams and blocking
+/// queries are long-lived.
 pub fn limited_server() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -101,17 +103,17 @@ pub fn limited_server() -> Server {
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
 }
 
-/// The service, told who sends each request.
+/// Wraps the service in the interceptor that identifies the caller's datacenter.
 pub fn service(service: WanService) -> InterceptedService<wan_server::WanServer<WanService>, Named> {
     let server = wan_server::WanServer::new(service);
     let server = server.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
     InterceptedService::new(server, name_datacenter)
 }
 
-/// Who sends the request.
+/// Returns the identity of the server that sent the request.
 fn peer<T>(request: &Request<T>) -> Result<ServerId, Status> {
     let peer = request.extensions().get::<PeerDatacenter>();
-    peer.map(|peer| peer.server.clone()).ok_or_else(|| Status::unauthenticated("the sender is not known"))
+    peer.map(|peer| peer.server.clone()).ok_or_else(|| Status::unauthenticated("the request has no authenticated peer identity"))
 }
 
 impl wan_server::Wan for WanService {
@@ -142,10 +144,10 @@ impl WanService {
         let (log, signer) = (&*self.parts.log, &*self.parts.signer);
         let signed = primary::sign_issuer(log, signer, &peer.datacenter, asked).await;
         let certificate = signed.map_err(|error| {
-            log::info!(datacenter = %peer.datacenter, server = %peer.node, %error, "no issuer was signed");
+            log::info!(datacenter = %peer.datacenter, server = %peer.node, %error, "failed to sign an issuer for another datacenter");
             status(error)
         })?;
-        log::info!(datacenter = %peer.datacenter, server = %peer.node, "an issuer was signed");
+        log::info!(datacenter = %peer.datacenter, server = %peer.node, "signed an issuer for another datacenter");
         Ok(Response::new(SignIssuerResponse { certificate: der_to_wire(&certificate) }))
     }
 
@@ -155,7 +157,7 @@ impl WanService {
         let table = table_from_wire(message.table).map_err(malformed)?;
         let from = cursor_from_wire(message.from).map_err(malformed)?;
         let place = self.parts.shares.of(&peer.datacenter).stream()?;
-        log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "a table is followed");
+        log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "another datacenter started replicating a table");
         let heard = primary::follow(self.parts.log.clone(), table, from, level_from_wire(message.reads));
         Ok(Response::new(tables::responses(heard, place, self.parts.stopped.clone())))
     }
@@ -167,7 +169,7 @@ impl WanService {
         let servers = message.servers.as_ref().map(servers_from_wire);
         if let Some(servers) = servers.as_ref().filter(|servers| !servers.present.contains(&peer.node)) {
             let (node, told) = (peer.node, servers.present.len());
-            let reason = format!("server {node}, which sends this, is not among the {told} servers that it lists");
+            let reason = format!("announcement rejected: its sender, server {node}, is not among the {told} servers that it lists");
             return Err(Status::failed_precondition(reason));
         }
         let facts = DatacenterFacts {
@@ -187,7 +189,7 @@ impl WanService {
             }
         }
         for key in &message.jwt_keys {
-            let key = key_id_from_wire("key of JWT-SVIDs", key).map_err(malformed)?;
+            let key = key_id_from_wire("JWT signing key", key).map_err(malformed)?;
             if let Some(confirmed) = self.parts.log.state().news_of_jwt_key(&key, &peer.datacenter) {
                 self.record(confirmed).await?;
             }
@@ -229,13 +231,13 @@ impl WanService {
     }
 }
 
-/// What is said when the server stops: the other side goes to the next server.
+/// Returns the error sent during shutdown, which makes the caller fail over to another server.
 fn stopping() -> Status {
-    Status::unavailable("this server stops")
+    Status::unavailable("this server is shutting down")
 }
 
 async fn ended(mut stopped: watch::Receiver<bool>) {
-    // An error means that the server itself is gone: that is an end too.
+    // An error means that the server has been dropped, which also counts as a shutdown.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
@@ -243,7 +245,7 @@ fn malformed(error: BadMessage) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// The one place where the primary's refusals become gRPC's.
+/// Maps a [`PrimaryError`] to a gRPC status.
 fn status(error: PrimaryError) -> Status {
     match error {
         PrimaryError::Unavailable(reason) => Status::unavailable(reason),

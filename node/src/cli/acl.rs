@@ -1,4 +1,5 @@
-//! `carrack acl bootstrap|token|policy|role|auth-method|binding-rule`: who may do what.
+//! `carrack acl`: bootstraps the ACL system and manages tokens and policies. Submodules handle roles, auth methods and
+//! binding rules.
 
 pub(crate) mod auth_method;
 pub(crate) mod binding_rule;
@@ -29,160 +30,160 @@ use super::{
     token::duration_text,
 };
 
-/// Decides who may do what.
+/// The subcommands of `carrack acl`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum AclCommand {
-    /// Create the first management token: possible once, on the machine of a server
+    /// Create the first management token. Works only once, and must run on a server's host unless --secret is given
     Bootstrap {
-        /// From another machine: the content of `acl-bootstrap-secret` in the data directory of the server that began the datacenter,
-        /// or @FILE
+        /// Secret for bootstrapping from another host: the contents of `acl-bootstrap-secret` in the data directory of
+        /// the datacenter's first server; @FILE reads it from a file
         #[arg(long, value_name = "SECRET", env = "CARRACK_BOOTSTRAP_SECRET", hide_env_values = true)]
         secret: Option<String>,
     },
-    /// Create, show, change, list and delete tokens
+    /// Manage ACL tokens
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Create, show, change, list and delete policies
+    /// Manage ACL policies
     #[command(subcommand)]
     Policy(PolicyCommand),
-    /// Create, show, change, list and delete roles: policies and identities that many tokens share
+    /// Manage roles, which are sets of policies and identities shared by many tokens
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Create, show, list and delete auth methods: which platforms may identify workloads
+    /// Manage auth methods, which let workloads log in with a token from a platform such as Kubernetes
     #[command(subcommand)]
     AuthMethod(MethodCommand),
-    /// Create, test, change, list and delete binding rules: what the token of a login may do
+    /// Manage and test binding rules, which decide the permissions that a login receives
     #[command(subcommand)]
     BindingRule(RuleCommand),
 }
 
-/// Tokens.
+/// The subcommands of `carrack acl token`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Create a token; its secret is shown only now
+    /// Create a token. Its secret is shown only once
     Create(TokenCreateArgs),
     /// Show a token
     Read {
-        /// Accessor id, or `self`
+        /// Accessor ID of the token, or `self` for the token in use
         #[arg(value_name = "ACCESSOR")]
         accessor: String,
     },
-    /// Change a token: given values replace the present ones, the rest stays
+    /// Update a token. Fields that you do not specify keep their values
     Update {
-        /// Accessor id
+        /// Accessor ID of the token
         #[arg(value_name = "ACCESSOR")]
         accessor: String,
-        /// A note for people
+        /// Human-readable description
         #[arg(long)]
         description: Option<String>,
-        /// What it may do.
+        /// The policies and identities of the token.
         #[command(flatten)]
         grants: GrantArgs,
-        /// Name of a role; may be given several times
+        /// Name of a role to attach; can be repeated
         #[arg(long = "role", value_name = "NAME")]
         roles: Vec<String>,
     },
-    /// Create a token with the rights of another one
+    /// Create a token with the same permissions as an existing token
     Clone {
-        /// Accessor id of the other one
+        /// Accessor ID of the token to clone
         #[arg(value_name = "ACCESSOR")]
         accessor: String,
-        /// A note for people; default: that of the other one
+        /// Human-readable description; default: the description of the original token
         #[arg(long)]
         description: Option<String>,
     },
-    /// List the tokens
+    /// List tokens
     List {
-        /// Read from the asked server's own state, without its leader
+        /// Read the contacted server's local state, which may be stale, without involving the leader
         #[arg(long)]
         stale: bool,
     },
-    /// Delete a token: leaves that it entitled to are not renewed
+    /// Delete a token. Certificates issued with it are no longer renewed
     Delete {
-        /// Accessor id; its secret where nothing else is known of it
+        /// Accessor ID of the token, or its secret if you do not know the accessor ID
         #[arg(value_name = "ACCESSOR")]
         accessor: String,
     },
 }
 
-/// What a new token may do.
+/// The arguments of `carrack acl token create`.
 #[derive(Clone, Debug, Args)]
 pub struct TokenCreateArgs {
-    /// A note for people
+    /// Human-readable description
     #[arg(long, default_value = "")]
     pub description: String,
-    /// What it may do.
+    /// The policies and identities of the token.
     #[command(flatten)]
     pub grants: GrantArgs,
-    /// Name of a role; may be given several times
+    /// Name of a role to attach; can be repeated
     #[arg(long = "role", value_name = "NAME")]
     pub roles: Vec<String>,
-    /// Life of the token; default: it does not end
+    /// Lifetime of the token; default: the token never expires
     #[arg(long, value_name = "DURATION", value_parser = duration_text)]
     pub ttl: Option<String>,
-    /// Keep the token in this datacenter
+    /// Create a local token, which is valid only in this datacenter
     #[arg(long)]
     pub local: bool,
 }
 
-/// Policies.
+/// The subcommands of `carrack acl policy`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum PolicyCommand {
-    /// Make a policy
+    /// Create a policy
     Create(PolicyCreateArgs),
     /// Show a policy
     Read {
-        /// Name or id
+        /// Name or ID of the policy
         #[arg(value_name = "POLICY")]
         policy: String,
     },
-    /// Change a policy: given values replace the present ones, the rest stays
+    /// Update a policy. Fields that you do not specify keep their values
     Update {
-        /// Name or id
+        /// Name or ID of the policy
         #[arg(value_name = "POLICY")]
         policy: String,
-        /// Another name
+        /// New name of the policy
         #[arg(long)]
         name: Option<String>,
-        /// A note for people
+        /// Human-readable description
         #[arg(long)]
         description: Option<String>,
-        /// The rules in HCL; @FILE reads them from a file, - from standard input
+        /// Policy rules in HCL; @FILE reads them from a file, and - from standard input
         #[arg(long, value_name = "HCL", conflicts_with = "rules_file")]
         rules: Option<String>,
-        /// File with the rules
+        /// File that contains the policy rules
         #[arg(long, value_name = "FILE")]
         rules_file: Option<PathBuf>,
     },
-    /// List the policies
+    /// List policies
     List,
     /// Delete a policy
     Delete {
-        /// Name or id
+        /// Name or ID of the policy
         #[arg(value_name = "POLICY")]
         policy: String,
     },
 }
 
-/// What a new policy says.
+/// The arguments of `carrack acl policy create`.
 #[derive(Clone, Debug, Args)]
 pub struct PolicyCreateArgs {
     /// Name of the policy
     #[arg(long)]
     pub name: String,
-    /// A note for people
+    /// Human-readable description
     #[arg(long, default_value = "")]
     pub description: String,
-    /// The rules in HCL, such as 'service "web" { policy = "write" }'; @FILE reads them from a file, - from standard input
+    /// Policy rules in HCL, such as 'service "web" { policy = "write" }'; @FILE reads them from a file, and - from
+    /// standard input
     #[arg(long, value_name = "HCL", required_unless_present = "rules_file", conflicts_with = "rules_file")]
     pub rules: Option<String>,
-    /// File with the rules
+    /// File that contains the policy rules
     #[arg(long, value_name = "FILE")]
     pub rules_file: Option<PathBuf>,
 }
 
 impl AclCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Bootstrap { secret } => {
@@ -244,14 +245,15 @@ fn token_route(accessor: &str) -> String {
     format!("/v1/acl/token/{}", segment(accessor))
 }
 
-/// The route deletes what is not there too, as Consul's does: who revokes a token must not believe that it is done.
+/// Deletes a token by accessor ID or secret. The token is looked up first because the delete route, like Consul's, also
+/// succeeds for an unknown ID. Otherwise a typo would look like a successful revocation.
 async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     if given.trim().is_empty() {
-        return Err(CliError::usage("no token was given", "name the accessor id of one: a variable may be empty"));
+        return Err(CliError::usage("the token argument is empty", "pass the accessor ID of the token to delete; if you used a shell variable, check that it is set"));
     }
     let within = client.listed_namespace().map(|name| format!(" in the namespace `{name}`")).unwrap_or_default();
     let found = match client.read(&token_route(given), &[]).await {
-        // Of a token that leaked people know the secret.
+        // Try the argument as a secret, which is often all that is known about a leaked token.
         Err(CliError::Refused { status: 404, .. }) => client
             .with_token(given.to_owned())
             .unscoped()
@@ -260,9 +262,9 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
             .map_err(|error| match error {
                 CliError::Refused { reason: Some(ErrorReason::TokenNotFound), .. } => CliError::Absent {
                     what: format!(
-                        "nothing is deleted: the argument is neither the accessor id of a token{within} nor its secret"
+                        "nothing was deleted: the argument is not the accessor ID or the secret of any token{within}"
                     ),
-                    next: "`carrack acl token list` shows the accessor ids".into(),
+                    next: "`carrack acl token list` shows the accessor IDs".into(),
                 },
                 error => error,
             })?,
@@ -306,7 +308,7 @@ fn print_new_token_as(
         return output.json(answer);
     }
     print_token(client.typed("PUT /v1/acl", answer)?, spelling, output)?;
-    output.line("\nThe secret is shown only now. To act with it: export CARRACK_TOKEN=<SecretID>")
+    output.line("\nThe secret is shown only once. To use the token: export CARRACK_TOKEN=<SecretID>")
 }
 
 fn print_token(token: AclToken, spelling: Spelling, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -343,7 +345,7 @@ async fn list_tokens(stale: bool, client: &Client, output: &mut Output<'_>) -> R
     print_list(["AccessorID", "Description", "Policies", "Roles", "Services", "Valid until"], rows, client, output)
 }
 
-/// Prints a list, with the namespace of each row if it is that of all.
+/// Prints a table, with an extra namespace column if the user asked for all namespaces.
 pub(super) fn print_list<const COLUMNS: usize>(
     headings: [&str; COLUMNS],
     rows: impl Iterator<Item = (Option<String>, [String; COLUMNS])>,
@@ -379,7 +381,7 @@ impl PolicyCommand {
             Self::List => list_policies(client, output).await,
             Self::Delete { policy } => {
                 let route = policy_route(policy);
-                // Consul deletes by id only.
+                // The API, like Consul's, deletes policies only by ID.
                 let found: AclPolicy = client.typed(&route, &client.read(&route, &[]).await?)?;
                 client.delete(&format!("/v1/acl/policy/{}", segment(&found.id))).await?;
                 deleted("policy", policy, output)
@@ -388,17 +390,18 @@ impl PolicyCommand {
     }
 }
 
-/// The rules that were given; `@FILE` is how `consul` takes a file, and `-` standard input.
+/// Returns the policy rules from `--rules` or `--rules-file`. As in the `consul` CLI, `@FILE` reads a file and `-`
+/// reads standard input.
 fn rules_text(rules: Option<&str>, file: Option<&Path>) -> Result<Option<String>, CliError> {
     let named = rules.and_then(|rules| rules.strip_prefix('@').or_else(|| (rules == STANDARD_INPUT).then_some(rules)));
     if let Some(path) = file.or(named.map(Path::new)) {
         return files::text(path).map(Some);
     }
-    // Rules have one of these signs, and few files have.
+    // Detect a file name passed without `@`. Rules always contain `=` or `{`, and file names rarely do.
     match rules.filter(|text| !text.contains(['=', '{']) && Path::new(text).is_file()) {
         Some(file) => Err(CliError::usage(
-            format!("--rules takes the rules themselves, and `{file}` is a file"),
-            format!("write --rules @{file}"),
+            format!("--rules expects policy rules in HCL, but `{file}` is a file name"),
+            format!("to read the rules from the file, write --rules @{file}"),
         )),
         None => Ok(rules.map(str::to_owned)),
     }
@@ -414,7 +417,7 @@ fn policy_route(policy: &str) -> String {
 impl PolicyCreateArgs {
     fn body(&self) -> Result<Value, CliError> {
         let rules = rules_text(self.rules.as_deref(), self.rules_file.as_deref())?;
-        let rules = rules.ok_or_else(|| CliError::usage("the policy has no rules", "give --rules or --rules-file"))?;
+        let rules = rules.ok_or_else(|| CliError::usage("the policy has no rules", "pass --rules or --rules-file"))?;
         Ok(json!({ "Name": self.name, "Description": self.description, "Rules": rules }))
     }
 }
@@ -448,7 +451,7 @@ async fn list_policies(client: &Client, output: &mut Output<'_>) -> Result<(), C
 pub(super) fn deleted(what: &str, name: &str, output: &mut Output<'_>) -> Result<(), CliError> {
     match output.format() {
         Format::Json => output.json(&json!({ "Deleted": name })),
-        Format::Table => output.line(&format!("The {what} {} is deleted.", visible(name))),
+        Format::Table => output.line(&format!("The {what} {} was deleted.", visible(name))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `carrack agent`: runs the agent of this host, shows what it knows, and lists and removes those of a datacenter.
+//! `carrack agent`: runs an agent on this host, shows an agent's cache, and lists and removes a datacenter's agents.
 
 use std::{
     path::{Path, PathBuf},
@@ -36,42 +36,43 @@ const ROUTE: &str = "/v1/carrack/agents";
 const LOGIN_ROUTE: &str = "/v1/carrack/agent-login";
 const CACHE_ROUTE: &str = "/v1/carrack/agent/cache";
 
-/// Runs the agent of this host, or asks about agents.
+/// The arguments of `carrack agent`.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct AgentArgs {
-    /// Without a command, the agent runs
+    /// Without a subcommand, runs the agent
     #[command(subcommand)]
     pub command: Option<AgentCommand>,
-    /// The token that lets this host's agent in the first time (`carrack token agent --node <name>`), or `@FILE` that holds it; an agent that
-    /// has joined goes on without it
+    /// One-time join token from `carrack token agent --node <name>`; `@FILE` reads it from a file. Not needed once the
+    /// agent has joined
     #[arg(long, value_name = "TOKEN", env = "CARRACK_AGENT_TOKEN", hide_env_values = true)]
     pub join: Option<String>,
-    /// Auth method by which this host's agent joins instead, with what its platform has signed for it: a server is asked, at --http-addr
+    /// Join by logging in with this auth method and the platform's bearer token, instead of a join token. The login
+    /// request goes to the server at --http-addr
     #[arg(long, value_name = "METHOD", conflicts_with = "join")]
     pub login: Option<String>,
-    /// File with what the platform has signed, for --login
+    /// File with the bearer token for --login, a JWT signed by the platform
     #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN)]
     pub bearer_token_file: PathBuf,
-    /// Leave the datacenter when this agent is stopped, for one that ends with its pod: its servers forget it, and a start after that joins
-    /// anew
+    /// Deregister from the datacenter on shutdown, for an agent that lives only as long as its pod. The next start
+    /// joins as a new agent
     #[arg(long)]
     pub leave_on_stop: bool,
-    /// The configuration.
+    /// The agent's configuration file and settings.
     #[command(flatten)]
     pub config: ConfigArgs<AgentFlags>,
 }
 
-/// What to ask about agents.
+/// The subcommands of `carrack agent`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum AgentCommand {
-    /// Of the agent at --http-addr: its server, and the tokens and leaves that it keeps
+    /// Show the server connection and the cached tokens and certificates of the agent at --http-addr
     Cache,
-    /// List the agents of the datacenter
+    /// List the datacenter's agents
     List,
-    /// Remove an agent: the servers refuse it from then on
+    /// Remove an agent. The servers reject its connections afterwards
     Remove {
-        /// Name of its host
+        /// Node name of the agent
         #[arg(value_name = "NAME")]
         node: String,
     },
@@ -81,7 +82,7 @@ pub enum AgentCommand {
 pub(super) struct AgentLogin {
     /// The one-time token with which the agent joins.
     pub(super) token: String,
-    /// Messages for the log, which is not set up yet during the login.
+    /// Warnings to log later, because logging is not initialized during the login.
     pub(super) warnings: Vec<String>,
 }
 
@@ -90,14 +91,15 @@ pub(super) struct AgentLogin {
 struct LoginResponse {
     token: String,
     node_name: String,
-    /// Present if another agent has this name.
+    /// Present if another agent was already registered under this name.
     warning: Option<String>,
 }
 
 impl AgentArgs {
-    /// Performs `--login`, unless the agent has joined and the servers do not reject it.
+    /// Performs `--login`. Skips it if the agent has already joined and the servers do not reject it.
     ///
-    /// This happens only at a start. If running agents logged in again, two with the same name would displace each other forever.
+    /// This runs only at startup. If running agents logged in again, two with the same name would displace each other
+    /// forever.
     pub(super) fn log_in(
         &self,
         client: impl FnOnce() -> Result<Client, CliError>,
@@ -105,10 +107,10 @@ impl AgentArgs {
         let Some(method) = &self.login else { return Ok(None) };
         let (config, ports) = (self.config.load()?.config, AgentPorts::of_machine());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|source| CliError::Setup { what: "the runtime", source: source.into() })?;
+        let runtime = runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?;
         let has_joined = config.data_dir.join(AGENT_FILE).exists();
         if has_joined {
-            // The check loads the agent's private key.
+            // Harden the process first, because `Agent::is_rejected` loads the agent's private key.
             harden_process();
             let servers = config.server_addresses.iter().map(ToString::to_string).collect();
             if !runtime.block_on(Agent::is_rejected(&config.data_dir, servers, &ports))? {
@@ -128,16 +130,16 @@ impl AgentArgs {
         }
         if warning.is_some() {
             warnings.push(format!(
-                "this agent displaces the agent that was registered as `{node_name}`. If that one still runs, it stops serving; give each \
-                 agent its own name in the node binding rule of the auth method `{method}`, such as `${{pod.uid}}` for sidecars"
+                "this agent displaces the agent that was registered as `{node_name}`, which stops serving if it is still running. Give each agent a unique name in the node binding rule of the auth method `{method}`, such as `${{pod.uid}}` for sidecars"
             ));
         }
         Ok(Some(AgentLogin { token, warnings }))
     }
 
-    /// The validated configuration, and how the agent runs with it. `token`: what a login gave.
+    /// Returns the validated configuration and the agent's options. `token` is the join token obtained by `--login`, if
+    /// any.
     pub fn resolve(&self, token: Option<&String>) -> Result<(Loaded<AgentConfig>, AgentOptions), CliError> {
-        let next = "make one with `carrack token agent --node <name>` on a server of the datacenter";
+        let next = "create a join token with `carrack token agent --node <name>` on a server of the datacenter";
         let parse = |text: &String| {
             token_text(text)?.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
         };
@@ -154,7 +156,7 @@ impl AgentArgs {
             loaded.warnings.push("--bearer-token-file has no effect without --login".into());
         }
         let mut join: Option<AgentTokenText> = match has_joined {
-            // Its file may be gone after the first time, as it should.
+            // Ignore errors, because the token file is normally deleted after the agent has joined.
             true => self.join.as_ref().and_then(|text| parse(text).ok()),
             false => self.join.as_ref().or(token).map(parse).transpose()?,
         };
@@ -169,7 +171,6 @@ impl AgentArgs {
 }
 
 impl AgentCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Cache => cache(client, output).await,
@@ -202,11 +203,11 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
         ("Trouble", cache.trouble),
         ("Not serving", cache.not_serving),
         (
-            "Answers alone for",
+            "Max cache staleness",
             Some(
                 cache
                     .staleness_max_seconds
-                    .map_or_else(|| "as long as it must".into(), |most| readable(Duration::from_secs(most))),
+                    .map_or_else(|| "unlimited".into(), |most| readable(Duration::from_secs(most))),
             ),
         ),
         ("Bundle", cache.bundle_revision.map(|revision| format!("revision {revision}, roots: {}", cache.roots))),
@@ -248,67 +249,61 @@ async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": node }));
     }
-    output.line(&format!("The agent of {} is removed: no server knows its key any more.", visible(node)))?;
-    output.line("Leaves that it holds stay valid until they end; delete the tokens that were used there to end what they may do.")
+    output.line(&format!("Agent {} is removed. The servers no longer accept its key.", visible(node)))?;
+    output.line("Certificates that the agent holds stay valid until they expire. To revoke access, also delete the ACL tokens that were used on its host.")
 }
 
-/// What an agent knows.
+/// The response of `GET /v1/carrack/agent/cache`: an agent's connection status and cache contents.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct AgentCache {
-    /// The name of its host.
     node_name: String,
-    /// Its datacenter.
     datacenter: String,
-    /// The server that it speaks to.
+    /// The server that the agent is connected to.
     server: Option<String>,
-    /// How long ago a server was heard.
+    /// Seconds since the agent last received a message from a server.
     silent_seconds: Option<u64>,
-    /// Why it speaks to none, or did not at the last try; else what is wrong with the files that it keeps.
+    /// The agent's current or most recent connection error, or else an error with the files that it maintains.
     trouble: Option<String>,
-    /// Why it serves nothing now.
+    /// The reason why the agent is not serving requests, if it is not.
     not_serving: Option<String>,
-    /// How long it answers by what it knows while no server is heard; absent: always.
+    /// How long the agent serves from its cache while no server is reachable. `None` means no limit.
     staleness_max_seconds: Option<u64>,
-    /// The revision of its bundle.
+    /// The revision of the cached trust bundle.
     bundle_revision: Option<u64>,
-    /// How many roots are in it.
+    /// The number of roots in the cached trust bundle.
     roots: usize,
-    /// How many tokens it follows.
+    /// The number of ACL tokens that the agent watches.
     tokens: usize,
-    /// The leaves that it keeps.
     leaves: Vec<CachedLeaf>,
 }
 
-/// A leaf that an agent keeps.
+/// A leaf certificate in an agent's cache.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct CachedLeaf {
-    /// Its service.
     service: String,
-    /// The public id of its token.
+    /// The accessor ID of the token that requested the certificate.
     #[serde(rename = "AccessorID")]
     accessor: String,
-    /// Its last second.
+    /// The certificate's expiry time.
     valid_before: String,
-    /// When it is renewed.
+    /// The time of the next scheduled renewal.
     renews_at: String,
-    /// How often that has failed since.
+    /// The number of failed renewal attempts since the last success.
     failed_renewals: u32,
 }
 
-/// An agent of the datacenter.
+/// An entry in the response of `GET /v1/carrack/agents`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct AgentEntry {
-    /// The name of its host.
     node_name: String,
-    /// When it joined.
     joined_at: String,
-    /// Whether it holds a stream of the server that was asked.
+    /// Whether the agent has an open stream to the server that handled this request.
     connected_here: bool,
-    /// The revision of the bundle that it has.
+    /// The revision of the agent's trust bundle.
     bundle_revision: Option<u64>,
-    /// The feature level that it reads.
+    /// The highest feature level that the agent supports.
     feature_level: Option<u32>,
 }

@@ -1,4 +1,4 @@
-//! `carrack bundle`: what vouches for this trust domain, and for others.
+//! `carrack bundle`: shows this trust domain's trust bundle, and manages the bundles of federated trust domains.
 
 use std::path::{Path, PathBuf};
 
@@ -19,52 +19,53 @@ use super::{
 const OWN_ROUTE: &str = "/v1/carrack/bundle";
 const ROUTE: &str = "/v1/carrack/bundles";
 
-/// Trust bundles in SPIFFE's form.
+/// The subcommands of `carrack bundle`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum BundleCommand {
-    /// Print the bundle of this trust domain, or the one that is known of another
+    /// Print the trust bundle of this trust domain, or of a federated trust domain
     Show {
-        /// The other trust domain
+        /// Name of a federated trust domain; default: this trust domain
         #[arg(value_name = "TRUST_DOMAIN")]
         trust_domain: Option<String>,
         /// Print only the root certificates, in PEM
         #[arg(long)]
         pem: bool,
     },
-    /// List the other trust domains
+    /// List federated trust domains
     List,
-    /// Trust another trust domain by a bundle that somebody has brought
+    /// Trust another trust domain by importing its trust bundle from a file
     Set {
-        /// The other trust domain
+        /// Name of the other trust domain
         #[arg(value_name = "TRUST_DOMAIN")]
         trust_domain: String,
-        /// File with its bundle in SPIFFE's JSON format, or with its root certificates in PEM
+        /// File with the trust bundle in SPIFFE JSON format, or with the root certificates in PEM
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Trust another trust domain, and poll its bundle endpoint
+    /// Trust another trust domain and poll its SPIFFE bundle endpoint for updates
     Federate(FederateArgs),
-    /// Trust another trust domain no more
+    /// Stop trusting a federated trust domain and delete its bundle
     Delete {
-        /// The other trust domain
+        /// Name of the federated trust domain
         #[arg(value_name = "TRUST_DOMAIN")]
         trust_domain: String,
     },
 }
 
-/// Where a bundle is.
+/// The arguments of `carrack bundle federate`.
 #[derive(Clone, Debug, Args)]
 pub struct FederateArgs {
-    /// The other trust domain
+    /// Name of the other trust domain
     #[arg(value_name = "TRUST_DOMAIN")]
     pub trust_domain: String,
-    /// Where its bundle is, as https://...
+    /// HTTPS URL of the trust domain's bundle endpoint
     #[arg(value_name = "URL")]
     pub url: String,
-    /// The server there has this SPIFFE id (https_spiffe); without it, a certificate of the web (https_web)
+    /// SPIFFE ID that the endpoint must present (https_spiffe profile); without this flag, the endpoint must present a
+    /// Web PKI certificate (https_web profile)
     #[arg(long, value_name = "ID")]
     pub spiffe_id: Option<String>,
-    /// File with its current bundle (JSON or PEM), which authenticates the first fetch
+    /// File with the trust domain's current bundle (JSON or PEM), used to authenticate the first fetch
     #[arg(long, value_name = "FILE")]
     pub bundle: Option<PathBuf>,
 }
@@ -96,8 +97,8 @@ impl BundleCommand {
                 match found.filter(|bundle| !bundle.is_null()) {
                     Some(bundle) => show(bundle, *pem, output),
                     None => Err(CliError::usage(
-                        format!("no bundle of the trust domain `{wanted}` is here"),
-                        "`carrack bundle list` shows those that are",
+                        format!("there is no bundle of the trust domain `{wanted}` in this datacenter"),
+                        "`carrack bundle list` shows the federated trust domains",
                     )),
                 }
             }
@@ -133,7 +134,7 @@ impl BundleCommand {
                 client.delete(&format!("{ROUTE}/{}", segment(trust_domain))).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Deleted": trust_domain })),
-                    Format::Table => output.line("The bundle is deleted. Intentions with sources in this trust domain remain, but admit no client."),
+                    Format::Table => output.line("The bundle is deleted. Intentions with sources in this trust domain remain, but no longer allow any client."),
                 }
             }
         }
@@ -152,7 +153,8 @@ fn show(bundle: &Value, as_pem: bool, output: &mut Output<'_>) -> Result<(), Cli
     output.text(&pem::encode_certificates(&roots))
 }
 
-/// PEM and DER are converted here, so that a private key is never sent and older servers accept the result.
+/// Reads a trust bundle file. PEM and DER are converted on the client, so that a private key is never sent and older
+/// servers accept the result.
 fn read_file(path: &Path) -> Result<String, CliError> {
     let text = files::pem(path, pem::CERTIFICATE)?;
     if !document::is_pem(&text) {
@@ -177,7 +179,7 @@ async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Out
     if entry.roots == 0 && entry.jwt_keys == 0 {
         output.line("The bundle has no usable keys, so every SVID of this trust domain is rejected.")?;
     } else {
-        output.line(&format!("The bundle of this trust domain now has {roots} and {keys} for JWT-SVIDs."))?;
+        output.line(&format!("The bundle of this trust domain now has {roots}, and {keys} for verifying JWT-SVIDs."))?;
     }
     match entry.url {
         Some(_) => output.line("carrack polls the endpoint. `carrack bundle list` shows fetch errors."),

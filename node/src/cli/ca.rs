@@ -1,4 +1,5 @@
-//! `carrack ca`: the mesh's CA. Rotations have a file of their own.
+//! `carrack ca`: inspects and manages the mesh CA. Configuration, rotation and most revocation commands are in
+//! submodules.
 
 pub(crate) mod ceremony;
 pub(crate) mod config;
@@ -52,56 +53,58 @@ struct RevokedIssuer {
     revoked_at: String,
 }
 
-/// Shows and steers the CA.
+/// The subcommands of `carrack ca`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum CaCommand {
-    /// List the roots to trust
+    /// List the root certificates in the trust bundle
     Roots {
-        /// Print the certificates in PEM, for a file
+        /// Print the certificates in PEM format
         #[arg(long)]
         pem: bool,
     },
-    /// Show the CA's configuration, or change keys of it
+    /// Show or change the CA configuration
     Config {
-        /// Keys to change, such as LeafCertTTL=24h or PrivateKeyType=rsa; KEY=@FILE takes a file's text, such as PrivateKey=@root.key, and
-        /// @FILE the keys of a file of Consul's, in HCL or JSON
+        /// Settings to change, such as LeafCertTTL=24h or PrivateKeyType=rsa. KEY=@FILE reads a value from a file, such
+        /// as PrivateKey=@root.key. @FILE reads all settings from a Consul CA configuration file in HCL or JSON
         #[arg(value_name = "KEY=VALUE", value_parser = change)]
         changes: Vec<(String, String)>,
-        /// Use this type of key although some verifiers refuse it
+        /// Confirm a key type that some TLS clients reject (ed25519)
         #[arg(long)]
         yes: bool,
-        /// Show what the changes would do, ask the CA provider whether it can, and change nothing
+        /// Dry run: show the effect of the changes and validate them with the CA provider
         #[arg(long, requires = "changes")]
         plan: bool,
     },
-    /// Make the key of a root on the servers or in an HSM, and write the request for its certificate, which your company's CA signs
+    /// Generate a root key on the servers or in an HSM, and write a CSR for your company's CA to sign
     Csr(CsrArguments),
-    /// Rotate to the root whose certificate your company's CA has signed
+    /// Import a root certificate that your company's CA signed, and rotate to it
     Import(ImportArguments),
-    /// Write the active root and its key, which the recovery key alone opens, into files: they bring the root back when every server is lost
+    /// Export the active root and its private key, encrypted to the recovery key, so that you can restore the root if
+    /// all servers are lost
     Export {
-        /// Where to write root.pem and root.key.age
+        /// Directory in which to write root.pem and root.key.age
         #[arg(long, value_name = "DIR", default_value = "carrack-root")]
         out: PathBuf,
     },
-    /// Describe the contents of certificates
+    /// Show the details of certificates
     Inspect {
-        /// PEM files; default: the roots of the server
+        /// PEM files to inspect; default: the roots in the server's trust bundle
         #[arg(value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// Stop issuing leaves in this datacenter; in the primary, in every datacenter
+    /// Stop issuing certificates in this datacenter. If run in the primary, stops issuance in every datacenter
     Halt,
-    /// Issue again
+    /// Resume issuing certificates after `carrack ca halt`
     Unhalt,
-    /// Rotate the root: publish a new one, wait until servers and agents have it, activate it, retire the old one
+    /// Rotate the root: publish a new root, wait until servers and agents have it, activate it, and retire the old root
     Rotate(RotateArguments),
-    /// Show the roots, the leaves under each, and what a rotation waits for
+    /// Show the roots, the number of certificates under each, and the progress of any rotation
     Status {
-        /// Keep showing them until the rotation is over and no leaf in use is under the retired root
+        /// Keep showing progress until the rotation has finished and no automatically renewed certificate is under a
+        /// retired root
         #[arg(long)]
         watch: bool,
-        /// What connects meanwhile.
+        /// Workloads that test mTLS handshakes during `--watch`.
         #[command(flatten)]
         probes: ProbeArguments,
     },
@@ -113,58 +116,59 @@ pub enum CaCommand {
         #[arg(long)]
         skip_partner_wait: bool,
     },
-    /// Roll back the rotation under way, or the last one. Repeating the command changes nothing more
+    /// Roll back the current or most recent root rotation. Running the command again has no further effect
     Rollback {
-        /// The rotation's number, as `carrack ca status` shows it; it may itself be a rollback
+        /// Number of the rotation to roll back, as shown by `carrack ca status`; it may itself be a rollback
         #[arg(value_name = "ROTATION")]
         rotation: Option<u64>,
     },
-    /// Mark a retired root as untrustworthy in every datacenter: agents renew the leaves under it now
+    /// Mark a retired root as tainted in every datacenter, so that agents immediately renew the certificates under it
     Taint {
-        /// Its id, as `carrack ca status` shows it
+        /// ID of the root, as shown by `carrack ca status`
         #[arg(long, value_name = "ID")]
         root: String,
-        /// Why, for people
+        /// Human-readable reason
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
     },
     /// Set how often the root is rotated automatically
     Schedule {
-        /// Such as 2160h; `off` or 0: an operator starts each rotation
+        /// Rotation period, such as 2160h; `off` or 0 disables automatic rotation
         #[arg(value_name = "PERIOD")]
         period: String,
     },
-    /// Revoke an issuer, a retired root, or everything of a compromised server, in every datacenter: leaves under it are refused and renewed
+    /// Revoke an issuer, a retired root or a compromised server in every datacenter. Affected certificates are
+    /// rejected, and agents renew them
     #[command(group = ArgGroup::new("what").required(true).args(["issuer", "server", "root"]))]
     Revoke {
-        /// The issuer's id, as `carrack status` shows it
+        /// ID of the issuer to revoke, as shown by `carrack status`
         #[arg(long, value_name = "ID")]
         issuer: Option<String>,
-        /// A compromised server: revoke its issuers, remove it, and rotate the root without a bridge. By name or id; one of another
-        /// datacenter by DATACENTER/NAME or DATACENTER/ID
+        /// Name or ID of a compromised server. Revokes its issuers, removes it, and rotates the root without
+        /// cross-signing. For a server in another datacenter, use DATACENTER/NAME or DATACENTER/ID
         #[arg(long, value_name = "SERVER")]
         server: Option<String>,
-        /// The root's id, as `carrack ca status` shows it
+        /// ID of the retired root to revoke, as shown by `carrack ca status`
         #[arg(long, value_name = "ID")]
         root: Option<String>,
-        /// Why, for people
+        /// Human-readable reason
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
-        /// Revoke it although leaves under it are in use
+        /// Revoke the issuer or root even if certificates under it are still in use
         #[arg(long)]
         force: bool,
     },
-    /// List the revoked issuers
+    /// List revoked issuers
     Revoked,
 }
 
 impl CaCommand {
-    /// Whether the command needs a server.
+    /// Returns whether the command runs locally, without contacting a server.
     pub fn is_local(&self) -> bool {
         matches!(self, Self::Inspect { files } if !files.is_empty())
     }
 
-    /// Runs the command with a server.
+    /// Runs the command against a server.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Roots { pem: true } => output.text(&pem(client).await?),
@@ -184,7 +188,7 @@ impl CaCommand {
             Self::Import(arguments) => ceremony::import(arguments, client, output).await,
             Self::Export { out } => export::export(out, client, output).await,
             Self::Inspect { files } if files.is_empty() => {
-                let what = format!("the roots of {}", client.address());
+                let what = format!("the trust bundle from {}", client.address());
                 print(&Certificate::read_all(&what, pem(client).await?.as_bytes())?, output)
             }
             Self::Inspect { .. } => self.run_local(output),
@@ -256,11 +260,11 @@ async fn halt(halted: bool, client: &Client, output: &mut Output<'_>) -> Result<
     }
     let scope = if is_local || status.is_none() { String::new() } else { format!(" {}", confirmation.scope()) };
     output.line(&if halted {
-        format!("Issuing is halted{scope}: no leaf is recorded or released until `carrack ca unhalt`.")
+        format!("Issuing is halted{scope}. No certificates are issued until you run `carrack ca unhalt`.")
     } else if is_still_halted && is_secondary {
-        format!("Issuing is still halted by the primary {}: `carrack ca unhalt` there resumes it.", visible(primary))
+        format!("Issuing is still halted by the primary datacenter {}. Run `carrack ca unhalt` there to resume it.", visible(primary))
     } else {
-        "Issuing is resumed.".into()
+        "Issuing has resumed.".into()
     })?;
     confirmation.print(output)
 }
@@ -278,16 +282,15 @@ async fn revoke(
         Format::Json => output.json(&confirmation.added_to(json!({ "Revoked": issuer }))),
         Format::Table => {
             output.line(&format!(
-                "The issuer {issuer} is revoked {}: it signs nothing more, its server creates another one, and agents renew its leaves.",
+                "The issuer {issuer} is revoked {}. It can no longer sign certificates. Its server generates a new issuer, and agents renew the affected certificates.",
                 confirmation.scope()
             ))?;
             confirmation.print(output)?;
             let advice = rotation::revoked_issuer_advice(client).await;
             if advice.is_empty() {
-                // An older server gives no advice.
+                // Older servers send no advice, so print a generic version.
                 return output.line(
-                    "While its root is in the trust bundle, `authorize` denies every request without ClientCert. Rotate the root, then run \
-                     `carrack ca revoke --root ID --force`; `carrack ca revoked` shows the ID.",
+                    "While the revoked issuer's root is in the trust bundle, `authorize` denies every request without ClientCert. Rotate the root, then run `carrack ca revoke --root ID --force`; `carrack ca revoked` shows the ID.",
                 );
             }
             advice.iter().try_for_each(|line| output.line(line))

@@ -1,4 +1,5 @@
-//! The HTTP client of the commands: JSON in, JSON out, bounded, over our own TLS, and errors that name the request.
+//! The CLI's JSON client for the HTTP API. It limits response sizes, trusts only the configured CAs, and names the
+//! failed request in its errors.
 
 pub mod connection;
 
@@ -23,19 +24,19 @@ use zeroize::Zeroizing;
 use self::connection::Connection;
 use super::{api::segment, error::CliError, files, leaf::inspect::NOT_PEM, namespace::scope::NamespaceSelection};
 
-/// A server that does not accept a connection in this time is not there.
+/// Time limit for connecting, after which the server counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Writes wait for a leader for some seconds, and a change of the CA configuration 30 s for the root that it means; nothing else that does
-/// not block takes longer than this.
+/// Time limit for a non-blocking request. A write may wait a few seconds for a leader, and a CA configuration change
+/// waits up to 30 s for its new root.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// How much longer than the server's own wait a blocking request may take: Consul adds a sixteenth.
+/// Extra time allowed for a blocking query beyond its `wait`. Consul adds up to a sixteenth of the wait as jitter.
 const BLOCKING_SLACK: Duration = Duration::from_secs(60);
-/// The longest answer: a page of 10,000 issuance records has about 8 MiB.
+/// Maximum size of a response body. A page of 10,000 issuance records is about 8 MiB.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// The longest error text that is shown.
+/// Maximum number of bytes of an error response that are shown.
 const ERROR_TEXT_BYTES_MAX: usize = 2048;
 
-/// Speaks to one server.
+/// An HTTP API client for one server or agent.
 #[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
@@ -45,75 +46,77 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the server that `connection` names; nothing is sent yet.
+    /// Creates a client for the server in `connection`, without connecting yet.
     pub fn new(connection: Connection) -> Result<Self, CliError> {
         let setup = |source: reqwest::Error| CliError::Setup { what: "the HTTP client", source: source.into() };
         let builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls(&connection)?)
-            // A proxy would see the token, and a redirect would send it to somebody else.
+            // A proxy would see the token, and a redirect would leak it to another host.
             .no_proxy()
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
         Ok(Self { http: builder.build().map_err(setup)?, connection, header: None, sends_namespace: true })
     }
 
-    /// A client of another address that acts with the same token and trusts the same CAs. It sends the namespace even if this
+    /// Returns a client for another address, with the same token and trusted CAs. It sends the namespace even if this
     /// client is [unscoped](Self::unscoped).
     pub fn at(&self, address: String) -> Result<Self, CliError> {
         Self::new(Connection { address, ..self.connection.clone() })
     }
 
-    /// The same client with another token.
+    /// Returns a copy of this client that uses another token.
     pub fn with_token(&self, token: String) -> Self {
         let connection = Connection { token: Some(token), ..self.connection.clone() };
         Self { connection, ..self.clone() }
     }
 
-    /// The same client for requests that must not carry a namespace. It still reports the user's [selection](Self::selection).
+    /// Returns a copy of this client that sends no namespace. The copy still reports the user's
+    /// [selection](Self::selection).
     #[must_use]
     pub fn unscoped(&self) -> Self {
         Self { sends_namespace: false, ..self.clone() }
     }
 
-    /// The same client for requests about another namespace.
+    /// Returns a copy of this client that sends requests for another namespace.
     #[must_use]
     pub fn in_namespace(&self, namespace: &str) -> Self {
         let connection = Connection { namespace: Some(namespace.to_owned()), ..self.connection.clone() };
         Self { connection, sends_namespace: true, ..self.clone() }
     }
 
-    /// Whether requests carry a token.
+    /// Returns whether requests carry a token.
     pub fn has_token(&self) -> bool {
         self.connection.token.is_some()
     }
 
-    /// The server's address.
+    /// Returns the server's address.
     pub fn address(&self) -> &str {
         &self.connection.address
     }
 
-    /// The namespace that the user selected with the flag or the environment.
+    /// Returns the namespace that the user selected with the flag or the environment.
     pub fn selection(&self) -> NamespaceSelection {
         NamespaceSelection::from_validated(self.connection.namespace.as_deref())
     }
 
-    /// The namespace to which a list is held; `None`: none was named, or `*` for all.
+    /// Returns the namespace by which lists are filtered, or `None` if the user selected no namespace or `*`.
     pub fn listed_namespace(&self) -> Option<Name> {
         self.connection.namespace.as_deref().and_then(|name| Name::parse_namespace(name).ok())
     }
 
-    /// Whether lists are those of all namespaces.
+    /// Returns whether the user selected all namespaces with `*`.
     pub fn lists_every_namespace(&self) -> bool {
         self.connection.namespace.as_deref() == Some("*")
     }
 
-    /// Reads what a namespace has. An empty list may be that of a namespace that does not exist, which is an error.
+    /// Lists objects in the selected namespace. If the list is empty, checks that the namespace exists and fails if it
+    /// does not.
     pub async fn list(&self, path: &str) -> Result<Value, CliError> {
         let answer = self.read(path, &[]).await?;
         let named = self.connection.namespace.as_deref().filter(|name| !matches!(*name, "*" | DEFAULT_NAMESPACE));
         if let Some(name) = named.filter(|_| answer.as_array().is_some_and(Vec::is_empty)) {
             let found = self.read(&format!("/v1/namespace/{}", segment(name)), &[]).await;
-            // Who may not see it is told nothing by that.
+            // Only a 404 is an error, so a token that cannot read the namespace learns nothing from this check.
             if let Err(error @ CliError::Refused { status: 404, .. }) = found {
                 return Err(error);
             }
@@ -121,20 +124,22 @@ impl Client {
         Ok(answer)
     }
 
-    /// Reads a route; `query` is escaped.
+    /// Sends a GET request and parses the JSON response. The values in `query` are URL-encoded here.
     pub async fn read(&self, path: &str, query: &[(&str, String)]) -> Result<Value, CliError> {
         let body = self.send(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
         self.understood(&format!("GET {path}"), &body)
     }
 
-    /// Reads a route that may answer later, up to `wait`.
+    /// Sends a blocking query, which the server may hold for up to `wait`.
     pub async fn read_blocking(&self, path: &str, query: &[(&str, String)], wait: Duration) -> Result<Value, CliError> {
         let body = self.send(Method::GET, path, query, None, wait + BLOCKING_SLACK).await?;
         self.understood(&format!("GET {path}"), &body)
     }
 
-    /// Reads a route that answers when its content has another hash than `hash`, or after `wait`: what it answers, and the hash of that, where
-    /// it has one. The answer may hold a key, so what was received is wiped.
+    /// Sends a blocking query that returns when the content hash differs from `hash`, or after `wait`.
+    ///
+    /// Returns the response and its content hash, if it has one. The response may contain a private key, so the raw
+    /// body is zeroized.
     pub async fn read_changed<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -151,18 +156,18 @@ impl Client {
         Ok((read, hash))
     }
 
-    /// Reads a route whose answer is text.
+    /// Sends a GET request and returns the response as text.
     pub async fn read_text(&self, path: &str, query: &[(&str, String)]) -> Result<String, CliError> {
         let body = self.send(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
         Ok(String::from_utf8_lossy(&body).into_owned())
     }
 
-    /// Writes to a route and gives what it answers; an empty answer is null.
+    /// Sends a PUT request and parses the JSON response. An empty response becomes null.
     pub async fn write(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
         self.write_by(Method::PUT, path, body).await
     }
 
-    /// The same where the route takes `POST`.
+    /// Like [`Self::write`], but sends a POST request.
     pub async fn post(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
         self.write_by(Method::POST, path, body).await
     }
@@ -182,7 +187,7 @@ impl Client {
         if answer.is_empty() { Ok(Value::Null) } else { self.understood(&request, &answer) }
     }
 
-    /// The same with a header, if there is something to say in it.
+    /// Like [`Self::write`], but also sends the header `name` if `value` is present.
     pub async fn write_with(
         &self,
         path: &str,
@@ -194,12 +199,12 @@ impl Client {
         Self { header, ..self.clone() }.write(path, body).await
     }
 
-    /// Deletes what a route names.
+    /// Sends a DELETE request.
     pub async fn delete(&self, path: &str) -> Result<(), CliError> {
         self.send(Method::DELETE, path, &[], None, REQUEST_TIMEOUT).await.map(|_| ())
     }
 
-    /// The typed form of an answer.
+    /// Deserializes a JSON response. `request` names the request in the error message.
     pub fn typed<T: DeserializeOwned>(&self, request: &str, answer: &Value) -> Result<T, CliError> {
         T::deserialize(answer).map_err(|source| self.not_understood(request, source))
     }
@@ -259,7 +264,7 @@ impl Client {
             bytes_max: ANSWER_BYTES_MAX,
         })?;
         match status {
-            // Recorded, and not done: no command may take it for done.
+            // A 202 means that the request is recorded but not carried out yet, so it must not count as success.
             StatusCode::ACCEPTED => Err(CliError::NotYet { text: not_yet(&request, &body) }),
             status if status.is_success() => Ok((headers, body)),
             status => Err(self.refused(request, status, &headers, &body)),
@@ -278,21 +283,22 @@ impl Client {
     }
 }
 
-/// Control characters of an answer do not reach the terminal, but for line ends: some refusals say what to apply, in YAML.
+/// Replaces control characters with spaces so that they cannot reach the terminal. Newlines are kept, because some
+/// error responses include YAML to apply.
 fn over_lines(text: &str) -> String {
     text.chars().map(|it| if it.is_control() && it != '\n' { ' ' } else { it }).collect()
 }
 
-/// What a server says of a request that it has taken and not carried out. An older one gives no reason.
+/// Returns the message of a 202 response. Falls back to a generic message for older servers, which send none.
 fn not_yet(request: &str, body: &[u8]) -> String {
     let text = serde_json::from_slice::<String>(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]);
     text.map_or_else(
-        |_| format!("{request} is recorded and not carried out yet: `carrack status` on the leader says why"),
+        |_| format!("{request} was accepted but has not been carried out yet; run `carrack status` against the leader to see why"),
         |text| over_lines(&text),
     )
 }
 
-/// The body; `None` if it is too long.
+/// Reads the response body. Returns `None` if it exceeds the size limit.
 async fn bounded(mut response: Response) -> Result<Option<Vec<u8>>, reqwest::Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
@@ -304,14 +310,14 @@ async fn bounded(mut response: Response) -> Result<Option<Vec<u8>>, reqwest::Err
     Ok(Some(body))
 }
 
-/// TLS that trusts only the CAs of the connection, with aws-lc-rs.
+/// Builds a TLS configuration that uses aws-lc-rs and trusts only the connection's CAs.
 fn tls(connection: &Connection) -> Result<rustls::ClientConfig, CliError> {
     let is_https = connection.address.starts_with("https://");
     let roots = match &connection.cacert {
         Some(path) => trusted(path)?,
         None if is_https => {
-            let what = format!("nothing says which CA to trust for {}", connection.address);
-            return Err(CliError::usage(what, "give its PEM file with --cacert or CARRACK_CACERT"));
+            let what = format!("no CA certificate is configured to verify {}", connection.address);
+            return Err(CliError::usage(what, "pass the CA's PEM file with --cacert or CARRACK_CACERT"));
         }
         None => rustls::RootCertStore::empty(),
     };
@@ -332,7 +338,7 @@ fn trusted(path: &Path) -> Result<rustls::RootCertStore, CliError> {
             roots.add(certificate).map_err(|error| unusable(error.to_string()))?;
         }
         if roots.len() == before {
-            return Err(unusable("it holds no certificate".into()));
+            return Err(unusable("it contains no certificate".into()));
         }
     }
     Ok(roots)

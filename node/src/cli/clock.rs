@@ -1,4 +1,4 @@
-//! `carrack clock status|set-back`: the log's time beside the servers' clocks.
+//! `carrack clock status|set-back`: compares cluster time with the servers' clocks, and corrects it.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{
 
 const ROUTE: &str = "/v1/carrack/clock";
 
-/// `GET /v1/carrack/clock`
+/// The response of `GET /v1/carrack/clock`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Clock {
@@ -38,17 +38,17 @@ struct ServerClock {
     is_wrong: bool,
 }
 
-/// Shows the log's time beside the servers' clocks, and sets it back.
+/// The subcommands of `carrack clock`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClockCommand {
-    /// Show the log's time, the servers' clocks, and how far they are apart
+    /// Show cluster time, each server's clock, and the skew between them
     Status,
-    /// Set the log's time back to the servers' clocks after these were ahead; a majority of all servers must agree
+    /// Set cluster time back to the servers' clocks, after clocks that were ahead have been corrected. The clocks of a
+    /// majority of the servers must agree
     SetBack,
 }
 
 impl ClockCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let (route, answer) = match self {
             Self::Status => (ROUTE.to_owned(), client.read(ROUTE, &[]).await?),
@@ -68,32 +68,32 @@ impl ClockCommand {
 fn print(clock: &Clock, output: &mut Output<'_>) -> Result<(), CliError> {
     let Clock { voters, answered, .. } = clock;
     let servers = clock.servers_time.clone();
-    let servers = servers.unwrap_or_else(|| format!("no majority agrees within 5 s ({answered} of {voters} answered)"));
+    let servers = servers.unwrap_or_else(|| format!("no majority of the clocks agrees within 5 s ({answered} of {voters} voters responded)"));
     let measured = clock.measured_ahead_seconds.unwrap_or_default();
     let ahead = match (clock.ahead_seconds, clock.is_issuing_stopped) {
         (0, _) if measured > 0 => {
             let ahead = duration::format(Duration::from_secs(measured));
-            format!("{ahead} ahead of the servers' clocks, which the leader records within seconds: ask again")
+            format!("{ahead} ahead of the servers' clocks; the leader records this within seconds, so run the command again")
         }
         (0, _) => "agrees with the servers' clocks".into(),
         (seconds, is_stopped) => {
             let next =
-                if is_stopped { "nothing is issued until it is set back" } else { "leaves are dated by the clocks" };
+                if is_stopped { "no certificates are issued until you run `carrack clock set-back`" } else { "certificate validity periods use the servers' clocks instead" };
             format!("{} ahead of the servers' clocks: {next}", duration::format(Duration::from_secs(seconds)))
         }
     };
     output.facts([
-        ("Log time", Some(clock.log_time.clone())),
+        ("Cluster time", Some(clock.log_time.clone())),
         ("Servers' clocks", Some(servers)),
-        ("The log", Some(ahead)),
+        ("Cluster time skew", Some(ahead)),
     ])?;
     if clock.servers.is_empty() {
         return Ok(());
     }
     output.line("")?;
     let rows = clock.servers.iter().map(|server| {
-        let next = if server.is_wrong { "differs from those of the majority: set it" } else { "" };
+        let next = if server.is_wrong { "differs from the majority: correct this server's clock" } else { "" };
         [server.node_name.clone(), server.time.clone(), next.into()]
     });
-    output.table(["Server", "Its clock", ""], rows)
+    output.table(["Server", "Clock", ""], rows)
 }

@@ -1,4 +1,4 @@
-//! `carrack config validate|show`: what a server or agent would run with, without running it.
+//! `carrack config validate|show`: checks or prints the configuration of a server or agent without starting it.
 
 use carrack_base::config::{
     Loaded, Purpose,
@@ -14,30 +14,30 @@ use super::{
     server::settings::{AnyFlags, ConfigArgs},
 };
 
-/// Looks at a configuration without starting what it is for.
+/// The subcommands of `carrack config`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Check file, environment and flags, and report every problem
+    /// Validate the configuration file, environment variables and flags, and report every problem
     Validate(ConfigPurposeArgs),
-    /// Print the configuration in effect, with the source of each value
+    /// Print the effective configuration, with the source of each value
     Show(ConfigPurposeArgs),
 }
 
-/// A configuration and what it is for.
+/// The configuration to inspect, and the kind of process that it is for.
 #[derive(Clone, Debug, Args)]
 pub struct ConfigPurposeArgs {
-    /// Check also what the first server of a datacenter needs
+    /// Also check the settings that are required to bootstrap a datacenter
     #[arg(long, conflicts_with = "agent")]
     pub bootstrap: bool,
-    /// Of an agent, not of a server
+    /// Treat the configuration as an agent's instead of a server's
     #[arg(long)]
     pub agent: bool,
-    /// The configuration.
+    /// The configuration file and settings.
     #[command(flatten)]
     pub config: ConfigArgs<AnyFlags>,
 }
 
-/// What to do with a configuration.
+/// The action to perform on a configuration.
 #[derive(Clone, Copy)]
 enum Look {
     Validate,
@@ -45,7 +45,6 @@ enum Look {
 }
 
 impl ConfigCommand {
-    /// Runs the command.
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Validate(arguments) => arguments.look(Look::Validate, output),
@@ -66,14 +65,14 @@ impl ConfigPurposeArgs {
 
     fn refuse_flags_of_others(&self) -> Result<(), CliError> {
         let (schema, others, next) = match self.agent {
-            true => (&AGENT, "servers", "leave it out, or leave out --agent"),
-            false => (&SERVER, "agents", "add --agent, or leave it out"),
+            true => (&AGENT, "servers", "remove the setting, or remove --agent"),
+            false => (&SERVER, "agents", "add --agent, or remove the setting"),
         };
         match self.config.settings.0.keys().find(|name| schema.find(name).is_none()) {
             None => Ok(()),
             Some(name) => Err(CliError::usage(
-                format!("{name} is a setting of {others} alone"),
-                format!("{next}; `{}` prints what there is", schema.show),
+                format!("the setting {name} applies only to {others}"),
+                format!("{next}; `{}` lists the valid settings", schema.show),
             )),
         }
     }

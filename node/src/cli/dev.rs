@@ -1,5 +1,7 @@
-//! `carrack dev`: datacenters of servers in one process, each with an agent, formed as an operator would form them; at the end a service
-//! of one speaks with a service of another, and the agents decide who may.
+//! `carrack dev`: runs several datacenters, each with servers and an agent, in one process.
+//!
+//! The datacenters are bootstrapped and joined in the same way as in production. A demo then connects a service in one
+//! datacenter to a service in another over mTLS, with the agents authorizing the connection.
 
 mod closing;
 mod formation;
@@ -18,121 +20,103 @@ use tokio::time::Instant;
 use self::{formation::Datacenter, layout::Dev};
 use crate::cli::{error::CliError, server::signals::Ends};
 
-/// The names of the servers of a datacenter, in the order in which they join; there may be as many.
+/// The names of a datacenter's servers, in the order in which they join.
 const SERVERS: [&str; 5] = ["a", "b", "c", "d", "e"];
-/// How far apart the ports of two servers, and of two datacenters, are.
+/// The port offsets between consecutive servers and between consecutive datacenters.
 const PORT_STEP: u16 = 10;
 const DATACENTER_STEP: u16 = 1000;
-/// The most datacenters: their ports stay apart from each other's.
+/// Maximum number of datacenters, limited so that their port ranges do not overlap.
 pub const DATACENTERS_MAX: u8 = 8;
-/// The most servers of one datacenter.
+/// Maximum number of servers per datacenter.
 pub const SERVERS_MAX: u8 = 5;
-/// The sample services: one of the first datacenter, and one of the last, which calls it.
+/// The sample services. `CALLER` runs in the last datacenter and connects to `SERVICE` in the first.
 const SERVICE: &str = "web";
 const CALLER: &str = "api";
-/// How long the datacenter may take to form.
+/// Time limit for a datacenter to become ready.
 const FORM_WITHIN: Duration = Duration::from_secs(60);
 
-/// What `carrack dev` is asked for.
+/// The options of `carrack dev`.
 #[derive(Clone, Debug)]
 pub struct DevOptions {
-    /// Where everything is kept; `None`: a temporary directory that goes with the process.
+    /// The data directory. `None` means a temporary directory that is deleted on exit.
     pub data_dir: Option<PathBuf>,
-    /// Added to every port, so that two of them can run.
+    /// An offset added to every port, so that several instances can run on one host.
     pub port_offset: u16,
-    /// How many datacenters: the first is the primary.
+    /// The number of datacenters. The first is the primary.
     pub datacenters: u8,
-    /// How many servers each has.
+    /// The number of servers per datacenter.
     pub servers: u8,
 }
 
-/// `carrack dev` failed.
+/// An error from `carrack dev`.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// A directory or file.
-    #[error("cannot use {path}", path = path.display())]
+    /// A file or directory could not be accessed.
+    #[error("cannot access {path}", path = path.display())]
     File {
-        /// Which.
         path: PathBuf,
-        /// What the operating system said.
         source: std::io::Error,
     },
-    /// It could not be asked to stop.
-    #[error("cannot wait for Ctrl-C")]
+    /// The shutdown signal handlers could not be installed.
+    #[error("cannot install the handler for Ctrl-C")]
     Signals(#[source] std::io::Error),
-    /// A server did not start.
-    #[error("server {name} did not start")]
+    #[error("server {name} failed to start")]
     Start {
-        /// Which.
         name: String,
-        /// Why.
         source: Box<StartError>,
     },
-    /// A join token was not made.
-    #[error("no join token was made for server {name}")]
+    #[error("cannot create a join token for server {name}")]
     JoinToken {
-        /// For which.
         name: String,
-        /// Why.
         source: CreateTokenError,
     },
-    /// A federation token was not made.
-    #[error("no federation token was made for datacenter {name}")]
+    #[error("cannot create a federation token for datacenter {name}")]
     FederationToken {
-        /// For which.
         name: Name,
-        /// Why.
         source: CreateTokenError,
     },
-    /// An agent token was not made.
-    #[error("no token was made for the agent of datacenter {name}")]
+    #[error("cannot create a join token for the agent of datacenter {name}")]
     AgentToken {
-        /// For which.
         name: Name,
-        /// Why.
         source: CreateTokenError,
     },
-    /// An agent did not start.
-    #[error("the agent of datacenter {name} did not start")]
+    #[error("the agent of datacenter {name} failed to start")]
     Agent {
-        /// Of which.
         name: Name,
-        /// Why.
         source: Box<AgentStartError>,
     },
-    /// An agent decided against what was written.
-    #[error("whether {caller} may reach {called} is still decided otherwise after {} s: {reason}", FORM_WITHIN.as_secs())]
+    /// An agent's authorization decision did not match the intentions within the time limit.
+    #[error("the agent's authorization decision for {caller} => {called} still does not match the intentions after {} s: {reason}", FORM_WITHIN.as_secs())]
     Undecided {
-        /// Who connects.
+        /// The source service.
         caller: &'static str,
-        /// To whom.
+        /// The destination service.
         called: &'static str,
-        /// What the agent said last.
+        /// The reason from the agent's last decision.
         reason: String,
     },
-    /// The services could not speak with each other.
-    #[error("the services {CALLER} and {SERVICE} cannot connect")]
+    /// The mTLS handshake between the sample services failed.
+    #[error("the mTLS handshake between the services {CALLER} and {SERVICE} failed")]
     Handshake(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The datacenter did not form in time.
-    #[error("datacenter {name} did not form within {} s: {state}", FORM_WITHIN.as_secs())]
+    /// The datacenter did not become ready in time.
+    #[error("datacenter {name} was not ready within {} s: {state}", FORM_WITHIN.as_secs())]
     NotFormed {
-        /// Which.
         name: Name,
-        /// What was still missing.
+        /// A description of the conditions that were not met.
         state: String,
     },
-    /// A command that an operator would give failed.
+    /// A CLI command that `carrack dev` ran internally failed.
     #[error(transparent)]
     Command(#[from] CliError),
-    /// A setting is wrong.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The recovery key could not be made.
-    #[error("no recovery key was made")]
+    /// The recovery key could not be generated or read.
+    #[error("cannot generate or read the recovery key")]
     Recovery(#[source] carrack_base::keys::sealing::SealError),
 }
 
-/// Runs until it is interrupted.
+/// Runs the development environment until SIGINT or SIGTERM.
 pub async fn run(
     options: DevOptions,
     progress: &mut dyn Progress,
@@ -164,17 +148,17 @@ pub async fn run(
     Ok(())
 }
 
-/// Shows what is being done.
+/// A display of startup and shutdown progress.
 pub trait Progress {
-    /// A step begins.
+    /// Reports that a step has started.
     fn begin(&mut self, step: &str);
-    /// The last step has ended, with this to say.
+    /// Reports that the last step has finished with `result`.
     fn end(&mut self, result: &str);
-    /// Lets something be written while nothing turns on the terminal.
+    /// Runs `write` with the spinner suspended, so that their output does not interleave.
     fn aside(&mut self, write: &mut dyn FnMut());
 }
 
-/// Where everything is kept, and what deletes it at the end if it is temporary.
+/// Creates the data directory. For a temporary one, also returns a guard that deletes it.
 fn directory(data_dir: Option<PathBuf>) -> Result<(PathBuf, Option<Temporary>), DevError> {
     let path = match &data_dir {
         Some(path) => path.clone(),
@@ -186,13 +170,13 @@ fn directory(data_dir: Option<PathBuf>) -> Result<(PathBuf, Option<Temporary>), 
     Ok((path, temporary))
 }
 
-/// A directory that goes when this does.
+/// A guard that deletes a temporary directory when dropped.
 struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "the temporary directory stays");
+            tracing::warn!(path = %self.0.display(), %error, "failed to delete the temporary directory");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Why a command failed, said to a person: what happened, to what, why, and what to do next. Exit code 2: the command was used wrongly.
+//! CLI errors. Each is printed with what failed, its chain of causes, and advice on what to do next.
 
 pub(crate) mod redaction;
 
@@ -16,142 +16,127 @@ use carrack_startup::{AgentStartError, StartError};
 
 use super::dev::DevError;
 
-/// Why a command failed.
+/// An error that makes a command fail.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// The command line or the environment cannot be used.
+    /// An argument or environment variable is invalid.
     #[error("{what}")]
     Usage {
-        /// What was given, and why it is refused.
+        /// The invalid input and the reason it was rejected.
         what: String,
-        /// What to do.
+        /// Advice on how to fix the error.
         next: String,
     },
-    /// The configuration cannot be used.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The proxy could not begin.
+    /// The proxy failed to start.
     #[error(transparent)]
     Proxy(ProxyError),
-    /// No answer came.
-    #[error("no answer from the server at {address} to {request}")]
+    /// The request got no response.
+    #[error("no response from the server at {address} to {request}")]
     Unreachable {
-        /// The server.
         address: String,
         /// The request's method and path.
         request: String,
-        /// The reason.
         #[source]
         source: reqwest::Error,
     },
-    /// The server refused.
-    #[error("the server at {address} refused {request} with status {status}: {text}")]
+    /// The server returned an error status.
+    #[error("the server at {address} rejected {request} with status {status}: {text}")]
     Refused {
-        /// The server.
         address: String,
         /// The request's method and path.
         request: String,
-        /// The HTTP status.
         status: u16,
         /// The specific cause, if the CLI handles it specially.
         reason: Option<ErrorReason>,
-        /// What the server said.
+        /// The error message from the response body.
         text: String,
     },
-    /// The server has recorded what was asked for, and it is not done.
+    /// The server accepted the request (HTTP 202), but has not carried it out yet.
     #[error("{text}")]
     NotYet {
-        /// What the server said.
+        /// The message from the response body.
         text: String,
     },
-    /// The answer is not what this version expects.
-    #[error("the answer of the server at {address} to {request} is not understood")]
+    /// The response does not have the format that this version expects.
+    #[error("cannot parse the response of the server at {address} to {request}")]
     NotUnderstood {
-        /// The server.
         address: String,
         /// The request's method and path.
         request: String,
-        /// The reason.
         #[source]
         source: serde_json::Error,
     },
-    /// The answer is too long.
-    #[error("the answer of the server at {address} to {request} is longer than {bytes_max} bytes")]
+    /// The response exceeds the size limit.
+    #[error("the response of the server at {address} to {request} exceeds the limit of {bytes_max} bytes")]
     TooLong {
-        /// The server.
         address: String,
         /// The request's method and path.
         request: String,
-        /// The limit.
         bytes_max: usize,
     },
-    /// What was to be deleted is not there. Scripts delete twice, so that is no failure.
+    /// The object to delete does not exist. The exit code is 0, so that deletions in scripts are idempotent.
     #[error("{what}")]
     Absent {
-        /// What is missing.
+        /// The message that names the missing object.
         what: String,
-        /// What to do.
+        /// Advice on what to do next.
         next: String,
     },
-    /// A certificate or CSR cannot be used.
+    /// A certificate or CSR is invalid.
     #[error("{what} cannot be used: {why}")]
     Certificate {
-        /// What was looked at.
+        /// The source of the certificate or CSR, such as a file name.
         what: String,
-        /// What is wrong with it.
         why: String,
     },
-    /// The issuance log that the server shows is not the one that was shown before.
+    /// The hash chain of the issuance log failed verification.
     #[error(
-        "the issuance log does not hold together at record {sequence}: its hash is {shown}, but its contents give {computed}"
+        "the hash chain of the issuance log is broken at record {sequence}: the server reports the hash {shown}, but the computed hash is {computed}"
     )]
     BrokenChain {
-        /// The record.
+        /// The sequence number of the record.
         sequence: u64,
-        /// The hash that the server shows.
+        /// The hash that the server reported.
         shown: String,
-        /// The hash that the record and the one before give.
+        /// The hash computed from the record and the previous record's hash.
         computed: String,
     },
-    /// A key could not be made or used.
+    /// A key could not be generated or used.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// A file could not be read or written.
     #[error("cannot {action} {path}")]
     File {
-        /// What was tried.
+        /// The operation that failed, as a verb.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The system's reason.
         #[source]
         source: io::Error,
     },
-    /// The client could not be set up.
+    /// A component such as the HTTP client or the async runtime could not be initialized.
     #[error("cannot set up {what}")]
     Setup {
-        /// What was set up.
+        /// The name of the component.
         what: &'static str,
-        /// The reason.
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    /// A server did not start.
-    #[error("the server did not start")]
+    #[error("the server failed to start")]
     Server(#[source] Box<StartError>),
-    /// An agent did not start.
-    #[error("the agent did not start")]
+    #[error("the agent failed to start")]
     Agent(#[source] Box<AgentStartError>),
-    /// The development datacenter failed.
-    #[error("the development datacenter failed")]
+    /// `carrack dev` failed.
+    #[error("the development environment failed")]
     Dev(#[source] Box<DevError>),
-    /// What was asked for is printed: the datacenter has problems.
+    /// `carrack status --quiet` found problems, and has already printed them.
     #[error("the datacenter has problems")]
     Problems,
-    /// The files that were kept fresh are not all that they should be.
+    /// `carrack leaf get --renew` could not keep the certificate files up to date.
     #[error("{0}")]
     NotFresh(String),
-    /// The output could not be written.
     #[error("cannot write the output")]
     Output(#[source] io::Error),
 }
@@ -175,12 +160,13 @@ impl From<DevError> for CliError {
 }
 
 impl CliError {
-    /// A usage error.
+    /// Creates a usage error from a message and advice on how to fix it.
     pub fn usage(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self::Usage { what: what.into(), next: next.into() }
     }
 
-    /// The process's exit code: 2 for wrong use, 3 for problems of the datacenter, 0 where nothing was left to do, 1 for anything else.
+    /// Returns the exit code: 2 for a usage error, 3 if the datacenter has problems, 0 if the object to delete did not
+    /// exist, and 1 otherwise.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage { .. } => 2,
@@ -190,16 +176,16 @@ impl CliError {
         }
     }
 
-    /// Whether the reader of the output went away, which is no failure (`carrack ... | head`).
+    /// Returns whether the output pipe was closed, as in `carrack ... | head`. That is not a failure.
     pub fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// What to do next, if anything is known.
+    /// Returns advice on what to do next, if there is any for this error.
     fn next(&self) -> Option<String> {
         Some(match self {
             Self::Usage { next, .. } | Self::Absent { next, .. } => next.clone(),
-            Self::Config(_) => "correct the settings above; `carrack config validate` checks them without a start".into(),
+            Self::Config(_) => "correct the settings above; `carrack config validate` checks them without starting a server or agent".into(),
             Self::Server(error) => match &**error {
                 StartError::Data(DataDirectoryError::Io { source, .. }) => storage_advice(source)?.into(),
                 StartError::Keys { .. } | StartError::Open(_) | StartError::Own(_) => storage_advice(find_cause(&**error)?)?.into(),
@@ -210,34 +196,34 @@ impl CliError {
                 _ => return None,
             },
             Self::Unreachable { source, .. } if is_scheme_mismatch(source) => {
-                "something answers there, but with TLS where the address has none, or the other way round: write https:// for port 8501, and \
-                 http:// for port 8500"
+                "the address is reachable, but only one side uses TLS: use https:// for port 8501, and http:// for port 8500"
                     .into()
             }
             Self::Unreachable { source, .. } if chain_of(source).contains("failed to parse header value") => {
-                "the token has a character that no token has, such as a line break: give it without".into()
+                "the token contains an invalid character, such as a line break: remove it and try again".into()
             }
             Self::Unreachable { source, .. } => match find_cause(source) {
                 Some(rustls::Error::InvalidCertificate(error)) => certificate_advice(error).into(),
-                _ => "is a server running there? Name another one with --http-addr or CARRACK_HTTP_ADDR".into(),
+                _ => "check that a server is running at that address, or select another one with --http-addr or CARRACK_HTTP_ADDR".into(),
             },
             Self::Refused { request, status, reason, .. } => refusal_advice(request, *status, *reason)?.into(),
-            Self::NotUnderstood { .. } => "is that a carrack server, and of this version?".into(),
-            Self::BrokenChain { .. } => "keep this output: a server rewrote its log, or answers were changed on the way".into(),
+            Self::NotUnderstood { .. } => "check that the address belongs to a carrack server of the same version as this CLI".into(),
+            Self::BrokenChain { .. } => "keep this output as evidence: either a server rewrote its issuance log, or responses were modified in transit".into(),
             _ => return None,
         })
     }
 
-    /// The whole text for a person: the error, what caused it, what to do next.
+    /// Formats the error for the user, with its causes and advice.
     pub fn report(&self) -> String {
         self.redacted_report(str::to_owned)
     }
 
-    /// Like [`Self::report`]. `redact` runs before the sanitizer, which would alter the secrets that it searches for.
+    /// Like [`Self::report`], but applies `redact` to each message. Redaction runs before terminal sanitizing, which
+    /// could alter a secret so that it no longer matches.
     pub(super) fn redacted_report(&self, redact: impl Fn(&str) -> String) -> String {
         let kind = if matches!(self, Self::Absent { .. }) { "note" } else { "error" };
         let sanitize = match self {
-            // One problem per line, each sanitized already.
+            // The message has one problem per line, and each line is already sanitized.
             Self::Config(ConfigError::Problems(_)) => multi_line,
             // A server's response may include a policy or a manifest to apply, so its lines must stay usable.
             Self::Refused { .. } => with_indentation,
@@ -251,15 +237,14 @@ impl CliError {
     }
 }
 
-/// The remedy for a failed read or write in the data directory.
+/// Returns advice for an I/O error in the data directory.
 fn storage_advice(error: &io::Error) -> Option<&'static str> {
     match error.kind() {
         io::ErrorKind::PermissionDenied => Some(
-            "run carrack as the user that owns the data directory, give this user the directory and its contents (`chown -R`), or choose \
-             another one with --data-dir",
+            "run carrack as the user that owns the data directory, make the current user the owner (`chown -R`), or choose another directory with --data-dir",
         ),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            Some("the disk is full: free some space or enlarge the volume, and delete nothing in the data directory")
+            Some("the disk is full: free some space or enlarge the volume, but do not delete anything in the data directory")
         }
         io::ErrorKind::ReadOnlyFilesystem => {
             Some("mount the volume writable, or choose another directory with --data-dir")
@@ -268,7 +253,7 @@ fn storage_advice(error: &io::Error) -> Option<&'static str> {
     }
 }
 
-/// The remedy for a rejected HTTPS certificate.
+/// Returns advice for a server certificate that failed TLS verification.
 fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
     use rustls::CertificateError as Invalid;
     match error {
@@ -282,56 +267,55 @@ fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
             "connect with the server's advertised address or its node name"
         }
         _ => {
-            "a server answers, but its certificate is not of the CA in that file: give its `server-ca.pem`, not the roots of the mesh"
+            "the server's certificate was not issued by a CA in the --cacert file: use the `server-ca.pem` from a server's data directory, not the mesh roots"
         }
     }
 }
 
-/// Whether the client uses TLS and the server does not, or the reverse.
+/// Returns whether the client uses TLS and the server does not, or the reverse.
 pub(super) fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
     // reqwest does not expose hyper's parse errors as a type.
     matches!(find_cause(error), Some(rustls::Error::InvalidMessage(_)))
         || chain_of(error).to_ascii_lowercase().contains("invalid http ")
 }
 
-/// The remedy for an error response. Most 5xx responses state their own.
+/// Returns advice for an error response. Most 5xx responses already include their own.
 fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Option<&'static str> {
     Some(match (reason, status) {
         // An agent does not have all the routes of a server.
         (Some(ErrorReason::UnknownRoute), _) => {
-            "is it an agent? Give the address of a server with --http-addr or CARRACK_HTTP_ADDR"
+            "the address may belong to an agent, which lacks this route; pass the address of a server with --http-addr or CARRACK_HTTP_ADDR"
         }
-        (Some(ErrorReason::BootstrapDone), _) => "the management token was made already: use that one",
+        (Some(ErrorReason::BootstrapDone), _) => "the management token has already been created: use the existing token",
         (Some(ErrorReason::NoServerReachable), _) => {
-            "the agent's log says why; ask a server itself with --http-addr or CARRACK_HTTP_ADDR"
+            "check the agent's log for the cause, or contact a server directly with --http-addr or CARRACK_HTTP_ADDR"
         }
         (Some(ErrorReason::BootstrapNotLocal), _) => {
-            "run this command there, or show a server the secret of its data directory with --secret"
+            "run this command on a server's host, or pass the contents of `acl-bootstrap-secret` from the server's data directory with --secret"
         }
         (Some(ErrorReason::PlatformUnavailable), _) => {
-            "the servers must reach the platform of this auth method, with valid credentials: fix that, or change the settings with \
-             `carrack acl auth-method update`; then try again"
+            "check that the servers can reach the identity provider of this auth method and have valid credentials for it, or change the settings with `carrack acl auth-method update`; then try again"
         }
         (_, 500..=599) if request.ends_with("/v1/carrack/status") => {
-            "ask another server with --http-addr or CARRACK_HTTP_ADDR, or try again"
+            "try again, or query another server with --http-addr or CARRACK_HTTP_ADDR"
         }
         (Some(ErrorReason::AuthMethodNotFound), _) => {
-            "check the name: `carrack acl auth-method list` shows what exists"
+            "check the name; `carrack acl auth-method list` shows the existing auth methods"
         }
         (Some(ErrorReason::TokenNotFound), _) => {
-            "this token is unknown here: it is mistyped, deleted, or has ended; give another one with --token or CARRACK_TOKEN"
+            "the token is unknown in this datacenter: it is mistyped, deleted or expired; pass another one with --token or CARRACK_TOKEN"
         }
-        (Some(ErrorReason::NoBindingRule), _) => "run that command where there is a token with `acl:read`",
-        (_, 403) if request.ends_with("/v1/acl/login") => "show another token with --bearer-token-file",
-        (Some(ErrorReason::Halted), _) => "`carrack ca status` says where it is halted",
+        (Some(ErrorReason::NoBindingRule), _) => "run the suggested `carrack acl binding-rule test` command with a token that has `acl:read`",
+        (_, 403) if request.ends_with("/v1/acl/login") => "pass a different bearer token with --bearer-token-file",
+        (Some(ErrorReason::Halted), _) => "`carrack ca status` shows in which datacenters issuance is halted",
         (Some(ErrorReason::NoLeader), _) => {
-            "a majority of the servers must run and reach each other; `carrack status` shows which do not"
+            "electing a leader requires a majority of the servers to be running and connected to each other; `carrack status` shows which are not"
         }
-        (_, 400) => "correct what the server names",
-        (_, 401 | 403) => "give a token that may do this with --token or CARRACK_TOKEN",
+        (_, 400) => "correct the input that the server's message describes",
+        (_, 401 | 403) => "pass a token that has the required permission with --token or CARRACK_TOKEN",
         (_, 404) => "check the name; the `list` commands show what exists",
-        (_, 429) => "the server limits requests: try again later",
-        (_, 501) => "this server cannot do that yet",
+        (_, 429) => "the server is rate limiting requests: try again later",
+        (_, 501) => "this server does not support this operation yet",
         _ => return None,
     })
 }

@@ -1,4 +1,4 @@
-//! `carrack federation token|list|show|remove`: the datacenters of the trust domain.
+//! `carrack federation token|list|show|remove`: manages the datacenters of the trust domain.
 
 use std::time::Duration;
 
@@ -18,34 +18,35 @@ use super::{
 const ROUTE: &str = "/v1/carrack/federation";
 const TOKEN_ROUTE: &str = "/v1/carrack/federation/token";
 
-/// Connects datacenters into one trust domain.
+/// The subcommands of `carrack federation`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum FederationCommand {
-    /// In the primary: make a one-time token for one new datacenter
+    /// Create a one-time token with which a new datacenter joins. Run this in the primary
     Token {
         /// Name of the datacenter that will join
         #[arg(long, value_name = "NAME")]
         datacenter: String,
-        /// How long it may be used, such as 30m; default: the server's
+        /// Lifetime of the token, such as 30m; default: chosen by the server
         #[arg(long, value_name = "DURATION", value_parser = duration_text)]
         ttl: Option<String>,
-        /// Address at which the new datacenter reaches the primary's gRPC port, for example through NAT; may be repeated; default: the
-        /// advertised addresses
+        /// Address at which the new datacenter reaches the primary's gRPC port, for example through NAT; can be
+        /// repeated; default: the advertised addresses
         #[arg(long, alias = "address", value_name = "HOST[:PORT]", value_delimiter = ',')]
         external_address: Vec<String>,
-        /// Address at which it reaches the primary's WAN port; may be repeated; default: each --external-address host with the advertised port
+        /// Address at which the new datacenter reaches the primary's WAN port; can be repeated; default: each
+        /// --external-address host with the advertised port
         #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
         external_wan_address: Vec<String>,
     },
-    /// List the datacenters
+    /// List datacenters
     List,
-    /// Show the connections of this datacenter to the others, or to one of them
+    /// Show this datacenter's connections to the other datacenters, and its replication status
     Show {
-        /// Name of the datacenter; default: all
+        /// Name of one datacenter to show; default: all
         #[arg(value_name = "NAME")]
         name: Option<String>,
     },
-    /// In the primary: remove a datacenter; its servers are refused from then on
+    /// Remove a datacenter and reject its servers' connections. Run this in the primary
     Remove {
         /// Name of the datacenter
         #[arg(value_name = "NAME")]
@@ -54,7 +55,6 @@ pub enum FederationCommand {
 }
 
 impl FederationCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Token { datacenter, ttl, external_address, external_wan_address } => {
@@ -62,7 +62,7 @@ impl FederationCommand {
                 if let Some(ttl) = ttl {
                     body["TTL"] = json!(ttl);
                 }
-                // An older server refuses these fields.
+                // Send these fields only if they are set, because older servers reject them.
                 for (field, addresses) in
                     [("ExternalAddresses", external_address), ("ExternalWanAddresses", external_wan_address)]
                 {
@@ -86,9 +86,9 @@ async fn token(body: &Value, client: &Client, output: &mut Output<'_>) -> Result
     }
     let token: FederationToken = client.typed(TOKEN_ROUTE, &answer)?;
     let (name, end) = (&token.datacenter, &token.expires_at);
-    output.line(&format!("A federation token for the datacenter {name}, good once, until {end}:"))?;
+    output.line(&format!("A federation token for the datacenter {name}, valid for one use until {end}:"))?;
     output.line(&format!("\n{}\n", visible(&token.token)))?;
-    output.line("On the first server of the new datacenter, with its own data directory:")?;
+    output.line("Run this on the first server of the new datacenter, with its own data directory:")?;
     output.line(&format!("\n{}", visible(&token.command)))
 }
 
@@ -145,8 +145,8 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
     let found = federation.datacenters.iter().find(|other| Some(other.name.as_str()) == name);
     if let Some(name) = name.filter(|name| found.is_none() && *name != federation.datacenter) {
         return Err(CliError::usage(
-            format!("datacenter {} knows no datacenter {}", federation.datacenter, visible(name)),
-            "`carrack federation list` shows those that it knows",
+            format!("datacenter {} is not federated with a datacenter named {}", federation.datacenter, visible(name)),
+            "`carrack federation list` shows the known datacenters",
         ));
     }
     if output.format() == Format::Json {
@@ -166,8 +166,7 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
         let Some(withheld) = &other.withheld else { continue };
         let (name, level) = (visible(&other.name), or_dash(other.feature_level.map(|level| level.to_string())));
         output.line(&format!(
-            "\n{name} reads feature level {level}, and is not sent {} policies, {} tokens and {} intentions that need more: \
-             upgrade its servers, and run `carrack upgrade finish` there",
+            "\nDatacenter {name} is at feature level {level}, so {} policies, {} tokens and {} intentions that require a higher level are not replicated to it. Upgrade its servers, and run `carrack upgrade finish` there.",
             withheld.policies, withheld.tokens, withheld.intentions
         ))?;
     }
@@ -177,7 +176,7 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
     }
 }
 
-/// Prints how a secondary stands with the primary.
+/// Prints a secondary datacenter's replication status and its tolerance of a primary outage.
 pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line(&format!("\n{}", independence(secondary)))?;
     output.line(&honours(secondary))?;
@@ -190,7 +189,7 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
             stream.table.clone(),
             or_dash(stream.open.map(yes_or_no)),
             if stream.reading {
-                format!("{} (reading the whole table)", stream.revision)
+                format!("{} (full sync in progress)", stream.revision)
             } else {
                 stream.revision.to_string()
             },
@@ -206,47 +205,47 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
             or_dash(stream.trouble.as_ref().map(ToString::to_string)),
         ]
     });
-    let headings = ["Table of the primary", "Open", "Revision", "Lag", "Heard", "Trouble"];
+    let headings = ["Replicated table", "Open", "Revision", "Lag", "Heard", "Trouble"];
     output.table(headings, rows)?;
     if let Some(leader) = &secondary.leader {
         let leader = visible(leader);
         output.line(&format!(
-            "\nserver {leader} leads: ask it (--http-addr) whether the streams are open and what ails them"
+            "\nserver {leader} is the leader: query it with --http-addr to see the state and errors of the replication streams"
         ))?;
     }
     for unsigned in &secondary.unsigned_issuers {
-        output.line(&format!("\nno issuer for {}: {}", visible(&unsigned.node_name), visible(&unsigned.reason)))?;
+        output.line(&format!("\nthe primary has not signed an issuer for server {}: {}", visible(&unsigned.node_name), visible(&unsigned.reason)))?;
     }
     if let Some(reason) = &secondary.unannounced {
-        output.line(&format!("\nthe primary does not know where this datacenter is now: {}", visible(reason)))?;
+        output.line(&format!("\nfailed to report this datacenter's addresses and server CA to the primary: {}", visible(reason)))?;
     }
     if let Some(reason) = &secondary.refused_roots {
         output.line(&format!("\n{}", visible(reason)))?;
     } else if let Some(reason) = &secondary.unstood {
         let reason = visible(reason);
-        output.line(&format!("\nthe primary does not know where this datacenter is with the roots: {reason}"))?;
+        output.line(&format!("\nfailed to report this datacenter's root rotation progress to the primary: {reason}"))?;
     }
     for HiddenTokenEntry { accessor, local } in &secondary.hidden_tokens {
         let (accessor, local) = (visible(accessor), visible(local));
         output.line(&format!(
-            "\ntoken {accessor} of the primary is not honoured here: the local token {local} has its accessor id or its secret"
+            "\ntoken {accessor} from the primary is ignored in this datacenter: the local token {local} has the same accessor ID or secret"
         ))?;
     }
     Ok(())
 }
 
-/// For how long a secondary can do without the primary, in one sentence.
+/// Describes how long a secondary can keep issuing certificates if the primary is unreachable.
 pub fn independence(secondary: &SecondaryEntry) -> String {
     if secondary.halt_unknown {
         return format!(
-            "issues nothing: no contact with {} for longer than ca.halt_staleness_max ({}), and issuing may be halted there",
+            "cannot issue certificates: the primary {} has been unreachable for longer than ca.halt_staleness_max ({}), and may have halted issuance",
             visible(&secondary.primary),
             visible(&secondary.halt_staleness_max)
         );
     }
     let seconds = secondary.issues_for_seconds;
     let span = match seconds {
-        0 => return format!("cannot issue: it has no issuer that {} has signed and that is valid", secondary.primary),
+        0 => return format!("cannot issue certificates: this datacenter has no valid issuer signed by the primary {}", secondary.primary),
         seconds if seconds >= 2 * 86_400 => format!("{} d", seconds / 86_400),
         seconds if seconds >= 2 * 3600 => format!("{} h", seconds / 3600),
         seconds => format!("{} min", seconds / 60),
@@ -254,14 +253,14 @@ pub fn independence(secondary: &SecondaryEntry) -> String {
     format!("can issue without the primary {} for {span}", secondary.primary)
 }
 
-/// How long tokens that hold in every datacenter are honoured without the primary, in one sentence.
+/// Describes how long a secondary accepts global tokens while the primary is unreachable.
 pub fn honours(secondary: &SecondaryEntry) -> String {
-    format!("tokens of all datacenters are honoured without it: {}", visible(&secondary.token_staleness_max))
+    format!("time limit for accepting global tokens while the primary is unreachable: {}", visible(&secondary.token_staleness_max))
 }
 
-/// How long leaves are issued although the primary, which may have halted that, is not heard, in one sentence.
+/// Describes how long a secondary keeps issuing while it cannot check whether the primary has halted issuance.
 pub fn issues(secondary: &SecondaryEntry) -> String {
-    format!("leaves are issued without hearing whether it has halted them: {}", visible(&secondary.halt_staleness_max))
+    format!("time limit for issuing certificates while the primary's halt state is unknown: {}", visible(&secondary.halt_staleness_max))
 }
 
 async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -269,10 +268,9 @@ async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": name }));
     }
-    output.line(&format!("{name} is removed: its servers are refused from now on."))?;
+    output.line(&format!("Datacenter {name} is removed. Connections from its servers are now rejected."))?;
     output.line(
-        "Removing takes nothing back: its issuers were signed under the root and stay valid until they end. \
-         If that datacenter may be in other hands, rotate the root.",
+        "Removal does not revoke its issuers, which stay valid under the root until they expire. If that datacenter may be compromised, rotate the root.",
     )
 }
 

@@ -1,4 +1,5 @@
-//! Files that commands read and write. A set of files is written beside its targets, synced, and renamed, so that none is ever half there.
+//! Reads and writes the files that commands use. Output files are written to temporary names, synced and then renamed,
+//! so that no file is ever partially written.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -22,19 +23,20 @@ use zeroize::Zeroizing;
 
 use super::error::CliError;
 
-/// The longest file that a command reads: a bundle of hundreds of roots is smaller.
+/// Maximum size of an input file. It is large enough for a bundle with hundreds of roots.
 pub(super) const FILE_BYTES_MAX: usize = 4 << 20;
-/// The first byte of a certificate, request or key in DER. No text has the length behind it.
+/// The ASN.1 SEQUENCE tag, the first byte of a DER certificate, CSR or key. The length bytes that follow it are not
+/// valid text.
 const SEQUENCE: u8 = 0x30;
-/// Keys and certificates are for their owner.
+/// Only the owner may access keys and certificates.
 const FILE_MODE: u32 = 0o600;
-/// A directory that a command makes is for its owner too.
+/// Only the owner may access directories that a command creates.
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// In place of a file: standard input, as with Consul's commands.
+/// The file name that means standard input, as in the `consul` CLI.
 pub const STANDARD_INPUT: &str = "-";
 
-/// The contents of a file, or standard input.
+/// Reads a file or standard input.
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
     let bytes = match path.to_str() {
         Some(STANDARD_INPUT) => input_file::read_bytes_from(io::stdin(), FILE_BYTES_MAX),
@@ -43,29 +45,30 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
     bytes.map_err(|source| CliError::File { action: "read", path: path.into(), source })
 }
 
-/// The decoded text of a file or of standard input, with LF line endings.
+/// Reads and decodes a text file or standard input, with line endings converted to LF.
 pub fn text(path: &Path) -> Result<String, CliError> {
     secret_text(path).map(|mut text| std::mem::take(&mut *text))
 }
 
-/// Like [`text`], in a buffer that is zeroized on drop.
+/// Like [`text`], but returns a buffer that is zeroized on drop.
 pub fn secret_text(path: &Path) -> Result<Zeroizing<String>, CliError> {
     input_file::decode(&read(path)?).map_err(|_| no_text(path))
 }
 
-/// The text of a file with public keys or certificates. One with a private key is refused before anything of it is sent.
+/// Reads a file of public keys or certificates. Fails if it contains a private key, so that the key is never sent to a
+/// server.
 pub fn public_text(path: &Path) -> Result<String, CliError> {
     let text = text(path)?;
     check_public(path, &text).map(|()| text)
 }
 
-/// Refuses what a file gave if there is a private key in it.
+/// Returns an error if `text`, read from `path`, contains a private key.
 pub fn check_public(path: &Path, text: &str) -> Result<(), CliError> {
     let refused = |why: NotPublic| CliError::Certificate { what: path.display().to_string(), why: why.to_string() };
     expect_public(text).map_err(refused)
 }
 
-/// The files of a directory, in the order of their names; of anything else, that alone.
+/// Returns the files in a directory, sorted by name. If `path` is not a directory, returns only `path`.
 pub fn within(path: &Path) -> Result<Vec<PathBuf>, CliError> {
     if !path.is_dir() {
         return Ok(vec![path.into()]);
@@ -75,16 +78,17 @@ pub fn within(path: &Path) -> Result<Vec<PathBuf>, CliError> {
     let mut files: Vec<PathBuf> = entries.map_err(failed)?;
     files.retain(|file| file.is_file());
     files.sort();
-    if files.is_empty() { Err(failed(io::Error::other("no file is in it"))) } else { Ok(files) }
+    if files.is_empty() { Err(failed(io::Error::other("the directory contains no files"))) } else { Ok(files) }
 }
 
-/// A secret as it was given, or that of the file behind an `@`.
+/// Returns the trimmed secret, read from a file if `given` has the form `@FILE`.
 pub fn secret(given: &str) -> Result<String, CliError> {
     let read = given.strip_prefix('@').map(|path| secret_text(path.as_ref())).transpose()?;
     Ok(read.as_deref().map_or(given, String::as_str).trim().to_owned())
 }
 
-/// The certificates in a file of any format that [`chain_file`] reads, as PEM. A file with a private key is an error.
+/// Reads certificates in any format that [`chain_file`] supports, and returns them as PEM. Fails if the file contains a
+/// private key.
 pub fn certificates(path: &Path) -> Result<String, CliError> {
     decode_certificates(&read(path)?).map_err(|error| not_certificates(path, &error))
 }
@@ -101,8 +105,8 @@ fn not_certificates(path: &Path, error: &ChainFileError) -> CliError {
     CliError::Certificate { what: path.display().to_string(), why: error.to_string() }
 }
 
-/// The PEM in a file; the DER that a block of this label would hold is read too. Certificates may be in any format of [`certificates`].
-/// Other text is returned unchanged, because some callers also accept JSON or large bundles.
+/// Reads a file as PEM. DER is converted to a PEM block with `label`, and certificates may be in any format that
+/// [`certificates`] accepts. Other text is returned unchanged, because some callers also accept JSON or large bundles.
 pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
     let bytes = read(path)?;
     match ((label == CERTIFICATE).then(|| decode_certificates(&bytes)), input_file::decode(&bytes)) {
@@ -115,14 +119,15 @@ pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
 }
 
 fn no_text(path: &Path) -> CliError {
-    CliError::usage(format!("the file {} is no text", path.display()), "save it as text in UTF-8")
+    CliError::usage(format!("the file {} is not a text file", path.display()), "save it as UTF-8 text")
 }
 
-/// Writes files, by name, into a directory, which is made if it is missing; all are on the disk before the first takes its place.
+/// Writes named files into a directory, creating it if necessary. All files are synced to disk before the first one is
+/// renamed into place.
 pub fn write_all(directory: &Path, files: &[(String, &[u8])]) -> Result<Vec<PathBuf>, CliError> {
     let failed = |action, path: &Path, source| CliError::File { action, path: path.into(), source };
     let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
-    made.map_err(|source| failed("make the directory", directory, source))?;
+    made.map_err(|source| failed("create the directory", directory, source))?;
     for (name, contents) in files {
         let new = directory.join(format!(".{name}.new"));
         write_synced(&new, contents).map_err(|source| failed("write", &new, source))?;
@@ -131,7 +136,7 @@ pub fn write_all(directory: &Path, files: &[(String, &[u8])]) -> Result<Vec<Path
     for (name, _) in files {
         let path = directory.join(name);
         let renamed = fs::rename(directory.join(format!(".{name}.new")), &path);
-        renamed.map_err(|source| failed("put in place", &path, source))?;
+        renamed.map_err(|source| failed("rename the temporary file to", &path, source))?;
         written.push(path);
     }
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
@@ -141,7 +146,7 @@ pub fn write_all(directory: &Path, files: &[(String, &[u8])]) -> Result<Vec<Path
 
 fn write_synced(path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
-    // A file that an earlier run left keeps its mode, so the mode is set again before the first secret byte.
+    // A file left by an earlier run keeps its old mode, so set the mode again before writing any secret.
     file.set_permissions(Permissions::from_mode(FILE_MODE))?;
     file.write_all(contents)?;
     file.sync_all()

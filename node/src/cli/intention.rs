@@ -1,4 +1,5 @@
-//! `carrack intention create|check|match|list|delete|apply|explain`: which service may reach which, and why.
+//! `carrack intention`: manages the rules that allow or deny connections between services, and explains authorization
+//! decisions.
 
 pub(crate) mod config_entry;
 pub(crate) mod traffic;
@@ -23,83 +24,84 @@ use super::{
 const ROUTE: &str = "/v1/connect/intentions";
 const EXPLAIN_ROUTE: &str = "/v1/carrack/intention/explain";
 
-/// Decides which service may reach which.
+/// The subcommands of `carrack intention`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum IntentionCommand {
-    /// Create an intention, or replace the existing one
+    /// Create an intention, or replace the one with the same source and destination
     Create(CreateArgs),
-    /// Show whether a service may reach another; ends with 0 for both answers
+    /// Check whether a service may connect to another. The exit code is 0 for both allowed and denied
     Check(PairArgs),
     /// List the intentions that apply to connections to a service, in order of precedence
     Match {
-        /// The service
+        /// Name of the service
         #[arg(value_name = "SERVICE")]
         service: String,
-        /// List those that apply to connections from it instead
+        /// List the intentions for connections from the service instead
         #[arg(long)]
         source: bool,
     },
-    /// List the intentions
+    /// List intentions
     List,
     /// Delete an intention
     Delete(PairArgs),
     /// Apply config entries of the kind service-intentions, as `consul config write` does
     Apply {
-        /// Files in HCL or JSON: one entry each, or a JSON list of them; `-`: standard input
+        /// Files in HCL or JSON, each with one config entry or a JSON list of entries; `-` reads standard input
         #[arg(value_name = "FILE", required = true)]
         files: Vec<PathBuf>,
     },
-    /// Show which intention decides, and which others it overrides
+    /// Show which intention decides a connection or request, and which other intentions it overrides
     Explain(ExplainArgs),
-    /// Print the intentions that today's traffic needs, before the default becomes deny
+    /// Suggest intentions for observed traffic that only the default policy allows, to prepare for default deny
     Suggest(SuggestArgs),
 }
 
-/// Both ends.
+/// The source and destination of an intention or connection.
 #[derive(Clone, Debug, Args)]
 pub struct PairArgs {
-    /// The client: a service, a full SPIFFE ID of a federated trust domain, or `*` in an intention
+    /// Source service: a name, or a full SPIFFE ID from a federated trust domain. In an intention, `*` matches every
+    /// service
     #[arg(value_name = "SOURCE")]
     pub source: String,
-    /// The service that is reached; where an intention is named also `*`: every one
+    /// Destination service. In an intention, `*` matches every service
     #[arg(value_name = "DESTINATION")]
     pub destination: String,
 }
 
-/// A new intention.
+/// The arguments of `carrack intention create`.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("effect").required(true).args(["allow", "deny", "permissions"]))]
 pub struct CreateArgs {
-    /// Both ends.
+    /// The source and destination.
     #[command(flatten)]
     pub pair: PairArgs,
-    /// The source may reach the destination
+    /// Allow connections from the source to the destination
     #[arg(long)]
     pub allow: bool,
-    /// It may not
+    /// Deny connections from the source to the destination
     #[arg(long)]
     pub deny: bool,
-    /// File with a JSON list of permissions: each request is decided by the first that fits it
+    /// File with a JSON list of L7 permissions; the first one that matches an HTTP request decides it
     #[arg(long, value_name = "FILE")]
     pub permissions: Option<PathBuf>,
-    /// A note for people
+    /// Human-readable description
     #[arg(long, default_value = "")]
     pub description: String,
 }
 
-/// What is to be explained.
+/// The arguments of `carrack intention explain`.
 #[derive(Clone, Debug, Args)]
 pub struct ExplainArgs {
-    /// Both ends.
+    /// The source and destination.
     #[command(flatten)]
     pub pair: PairArgs,
-    /// Path of a request; without one the connection is decided, as by `check`
+    /// Path of an HTTP request to evaluate; without it, the connection is evaluated, as by `check`
     #[arg(long, value_name = "PATH")]
     pub path: Option<String>,
-    /// Method of the request; default: GET
+    /// HTTP method of the request; default: GET
     #[arg(long, value_name = "METHOD", requires = "path")]
     pub method: Option<String>,
-    /// Header of the request, as 'Name: value'; may be given several times
+    /// HTTP header of the request, as 'Name: value'; can be repeated
     #[arg(long = "header", value_name = "HEADER", requires = "path")]
     pub headers: Vec<String>,
 }
@@ -145,7 +147,6 @@ struct Explained {
 }
 
 impl IntentionCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Create(arguments) => arguments.run(client, output).await,
@@ -191,7 +192,7 @@ impl PairArgs {
 }
 
 impl PairArgs {
-    /// Deletes the intention. A server takes it for done, too, when there was none.
+    /// Deletes the intention. It is read first because the delete route also succeeds if it does not exist.
     async fn delete(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match client.read(&format!("{ROUTE}/exact"), &self.query()).await {
             Err(CliError::Refused { reason: Some(ErrorReason::IntentionNotFound), .. }) => {
@@ -202,20 +203,20 @@ impl PairArgs {
         client.delete(&self.exact()).await?;
         match output.format() {
             Format::Json => output.json(&json!({ "Deleted": self.shown() })),
-            Format::Table => output.line(&format!("The intention {} is deleted.", visible(&self.shown()))),
+            Format::Table => output.line(&format!("The intention {} was deleted.", visible(&self.shown()))),
         }
     }
 
-    /// There is no such intention. What else may have been meant is said where somebody knows it.
+    /// Builds the error for a missing intention. Suggests a source that differs only in case, if the server knows one.
     async fn absent(&self, client: &Client) -> CliError {
         let explained = client.read(EXPLAIN_ROUTE, &self.query()).await.ok();
         let similar = explained.as_ref().and_then(|explained| explained["SimilarSource"].as_str());
         let next = match similar {
             Some(similar) => {
                 let similar = visible(&Spelling::for_user(client).await.format(similar));
-                format!("there are intentions for the source {similar}: sources are told apart by letter case")
+                format!("source names are case-sensitive, and there are intentions for the source {similar}")
             }
-            None => "`carrack intention list` shows those that there are".into(),
+            None => "`carrack intention list` shows the existing intentions".into(),
         };
         CliError::Absent { what: format!("there is no intention {}", visible(&self.shown())), next }
     }
@@ -245,7 +246,7 @@ impl CreateArgs {
                     let what = format!("the permissions in {} cannot be read: {error}", path.display());
                     CliError::usage(
                         what,
-                        "write a JSON list such as [{\"Action\":\"allow\",\"HTTP\":{\"PathPrefix\":\"/\"}}]",
+                        "use a JSON list such as [{\"Action\":\"allow\",\"HTTP\":{\"PathPrefix\":\"/\"}}]",
                     )
                 };
                 body["Permissions"] = serde_json::from_str(&files::text(path)?).map_err(unusable)?;
@@ -272,22 +273,22 @@ impl ExplainArgs {
             output.line(&visible(&explained.detail))?;
         }
         let from = match explained.default_from.as_str() {
-            "acl" => "as ACLs have it",
-            "full_id" => "because no wildcard or default policy admits a source that is named by its full SPIFFE ID",
-            _ => "by default_intention_policy",
+            "acl" => "from the default ACL policy",
+            "full_id" => "because wildcards and the default policy never allow a source that is identified by its full SPIFFE ID",
+            _ => "from the setting default_intention_policy",
         };
         match (explained.intention, explained.beaten.is_empty()) {
-            (None, _) => output.line("\nNo intention is about both.")?,
-            (Some(_), true) => output.line("\nNo other intention is about both.")?,
+            (None, _) => output.line("\nNo intention matches this source and destination.")?,
+            (Some(_), true) => output.line("\nNo other intention matches this source and destination.")?,
             (Some(_), false) => {
-                output.line("\nIt beats:")?;
+                output.line("\nThis intention takes precedence over:")?;
                 print(explained.beaten, client, output).await?;
             }
         }
-        output.line(&format!("Without an intention: {}, {from}.", visible(&explained.default)))?;
+        output.line(&format!("Default if no intention matches: {}, {from}.", visible(&explained.default)))?;
         let Some(similar) = explained.similar_source else { return Ok(()) };
         output.line(&format!(
-            "There are intentions for the source {}: sources are told apart by letter case.",
+            "Source names are case-sensitive, and there are intentions for the source {}.",
             visible(&Spelling::for_user(client).await.format(&similar))
         ))
     }

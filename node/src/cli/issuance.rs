@@ -1,4 +1,4 @@
-//! `carrack issuance export`: the issuance log, its hash chain checked on the way. One record a line.
+//! `carrack issuance export`: prints the issuance log, one record per line, and verifies its hash chain.
 
 use std::time::Duration;
 
@@ -25,34 +25,33 @@ use super::{
 };
 
 const ROUTE: &str = "/v1/carrack/issuance";
-/// Records a request: about a megabyte.
+/// Number of records per request. A full page is about a megabyte.
 const PAGE_RECORDS: u64 = 1000;
-/// How long a server waits for a new record before it answers with none.
+/// How long a blocking query waits for a new record before it returns an empty page.
 const FOLLOW_WAIT: Duration = Duration::from_secs(60);
 
-/// Reads the issuance log.
+/// The subcommands of `carrack issuance`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum IssuanceCommand {
-    /// Print the unexpired records, oldest first, and check the hash chain through them
+    /// Print the records of unexpired certificates, oldest first, and verify their hash chain
     Export(ExportArgs),
 }
 
-/// Which records to print.
+/// The arguments of `carrack issuance export`.
 #[derive(Clone, Debug, Args)]
 pub struct ExportArgs {
-    /// Follow the log as records are added
+    /// Keep running and print new records as they are added
     #[arg(long)]
     pub follow: bool,
     /// Start after this sequence number
     #[arg(long, value_name = "SEQUENCE", default_value_t = 0)]
     pub after: u64,
-    /// Read from the asked server's own state, without its leader
+    /// Read the contacted server's local state, which may be stale, without involving the leader
     #[arg(long)]
     pub stale: bool,
 }
 
 impl IssuanceCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let Self::Export(arguments) = self;
         if let Some(namespace) = client.listed_namespace() {
@@ -66,7 +65,7 @@ impl IssuanceCommand {
     }
 }
 
-/// The records of unexpired leaves that fit, the oldest first, and no more than `most`.
+/// Returns up to `most` records of unexpired certificates that match `fits`, oldest first.
 pub(super) async fn find(
     fits: impl Fn(&IssuanceEntry) -> bool,
     most: usize,
@@ -88,7 +87,7 @@ pub(super) async fn find(
                 return Ok(found);
             }
         }
-        // A server that answers the same page for ever must not make this loop for ever.
+        // Stop if the page made no progress, so that a faulty server cannot cause an infinite loop.
         if after == last || after >= page.length {
             return Ok(found);
         }
@@ -98,7 +97,7 @@ pub(super) async fn find(
 struct Export<'a> {
     arguments: &'a ExportArgs,
     client: &'a Client,
-    /// The sequence and hash of the record before, if it was read.
+    /// The sequence number and hash of the previous record, if it was read.
     last: Option<(u64, Digest)>,
     after: u64,
 }
@@ -134,7 +133,7 @@ impl Export<'_> {
         let record: IssuanceEntry = self.client.typed(ROUTE, answer)?;
         let hash = self.check(&record)?;
         self.last = Some((record.sequence, hash));
-        // A server that answers the same record for ever must not make this loop for ever.
+        // Never move the cursor backwards, so that a faulty server cannot cause an infinite loop.
         self.after = self.after.max(record.sequence);
         if !is_identity_listed(&record.identity, self.client) {
             return Ok(());
@@ -148,7 +147,8 @@ impl Export<'_> {
         }
     }
 
-    /// The record's hash, computed where the record before it is known; expired records leave gaps.
+    /// Verifies the record's hash and returns it. Expired records leave gaps in the log, so a record whose predecessor
+    /// is missing cannot be verified.
     fn check(&self, record: &IssuanceEntry) -> Result<Digest, CliError> {
         let unusable = |why: String| CliError::Certificate { what: format!("record {}", record.sequence), why };
         let shown: Digest = record.hash.parse().map_err(|error| unusable(format!("{error}")))?;
@@ -170,19 +170,19 @@ impl Export<'_> {
     }
 }
 
-/// The facts that the chain covers, from their printed form.
+/// Parses the fields that the hash chain covers from their text form.
 fn issuance(record: &IssuanceEntry) -> Result<(Issuance, Timestamp), String> {
     let bad = |error: &dyn std::fmt::Display| error.to_string();
     let issuance = Issuance {
         serial: record.serial.parse().map_err(|error| bad(&error))?,
         identity: identity(&record.identity)?.into(),
-        grant: grant(&record.grant).ok_or_else(|| format!("`{}` is no grant", record.grant))?.into(),
+        grant: grant(&record.grant).ok_or_else(|| format!("`{}` is not a valid grant", record.grant))?.into(),
         public_key: record.public_key_digest.parse().map_err(|error| bad(&error))?,
         certificate: record.certificate_digest.parse().map_err(|error| bad(&error))?,
         not_before: timestamp(&record.not_before)?,
         not_after: timestamp(&record.not_after)?,
         issuer: record.issuer.parse().map_err(|error| bad(&error))?,
-        holder: holder(&record.holder).ok_or_else(|| format!("`{}` is no holder", record.holder))?.into(),
+        holder: holder(&record.holder).ok_or_else(|| format!("`{}` is not a valid holder", record.holder))?.into(),
         deadline: timestamp(&record.deadline)?,
     };
     Ok((issuance, timestamp(&record.recorded_at)?))
@@ -228,7 +228,7 @@ fn accessor_id(text: &str) -> Option<AccessorId> {
 
 fn timestamp(text: &str) -> Result<Timestamp, String> {
     let format = time::format_description::well_known::Rfc3339;
-    let date = time::OffsetDateTime::parse(text, &format).map_err(|error| format!("`{text}` is no time: {error}"))?;
+    let date = time::OffsetDateTime::parse(text, &format).map_err(|error| format!("`{text}` is not a valid timestamp: {error}"))?;
     Ok(Timestamp::from_date_time(date))
 }
 

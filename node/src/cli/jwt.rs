@@ -1,4 +1,5 @@
-//! `carrack jwt`: identities for readers that take no certificates, such as clouds.
+//! `carrack jwt`: requests JWT-SVIDs for systems that do not accept certificates, such as cloud providers, and manages
+//! the signing keys.
 
 use clap::{Args, Subcommand};
 use serde::Deserialize;
@@ -15,31 +16,31 @@ use super::{
 const ROUTE: &str = "/v1/carrack/jwt-svid";
 const KEYS_ROUTE: &str = "/v1/carrack/jwt-keys";
 
-/// JWT-SVIDs and their keys.
+/// The subcommands of `carrack jwt`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum JwtCommand {
-    /// Get a JWT-SVID of a service, and print it
+    /// Request a JWT-SVID for a service and print it
     Get(GetArgs),
-    /// List the keys by which servers sign JWT-SVIDs
+    /// List the keys with which servers sign JWT-SVIDs
     Keys,
-    /// Revoke a key: what it has signed counts no more, and its server makes another one
+    /// Revoke a signing key. Its tokens are rejected, and its server generates a new key
     Revoke {
-        /// The key, by its id
+        /// ID of the key, as shown by `carrack jwt keys`
         #[arg(value_name = "ID")]
         id: String,
     },
 }
 
-/// Whose JWT-SVID, and for whom.
+/// The arguments of `carrack jwt get`.
 #[derive(Clone, Debug, Args)]
 pub struct GetArgs {
     /// Name of the service
     #[arg(value_name = "SERVICE")]
     pub service: ServiceArg,
-    /// Who will read it, such as sts.amazonaws.com; may be given several times
+    /// Audience of the token, such as sts.amazonaws.com; can be repeated
     #[arg(long, value_name = "NAME", required = true)]
     pub audience: Vec<String>,
-    /// How long it lives; at most 1h
+    /// Lifetime of the token; at most 1h
     #[arg(long, value_name = "DURATION", default_value = "5m")]
     pub ttl: String,
 }
@@ -87,14 +88,14 @@ impl JwtCommand {
                     let server = format!("{} in {}", key.server_id, key.datacenter);
                     [key.id, server, key.algorithm, key.signs_until, or_dash(waits)]
                 });
-                output.table(["ID", "Server", "Algorithm", "Signs until", "Not published yet by"], rows)
+                output.table(["ID", "Server", "Algorithm", "Signs until", "Not yet published by"], rows)
             }
             Self::Revoke { id } => {
                 client.delete(&format!("{KEYS_ROUTE}/{}", segment(id))).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Revoked": id })),
                     Format::Table => {
-                        output.line("The key is revoked. Whoever caches keys learns of it when they ask again.")
+                        output.line("The key is revoked. Verifiers that cache keys keep accepting it until they refresh their cache.")
                     }
                 }
             }

@@ -1,4 +1,5 @@
-//! `carrack leaf get` and `carrack sign`: leaves. The key of a leaf is made here and never leaves this machine.
+//! `carrack leaf get` and `carrack sign`: requests leaf certificates. The private key is generated locally and never
+//! leaves this host.
 
 pub(crate) mod csr_file;
 pub mod inspect;
@@ -47,69 +48,70 @@ use super::{
 
 const SIGN: &str = "/v1/carrack/sign";
 const ROOTS: &str = "/v1/connect/ca/roots";
-/// Any token may ask for this: the one of a service need not read the status.
+/// The route that provides the datacenter's name. Any token may read it, so a service's token needs no permission to
+/// read the status.
 const ABOUT: &str = "/v1/agent/self";
 
-/// Gets leaves.
+/// The subcommands of `carrack leaf`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LeafCommand {
-    /// Create a key, request a leaf for it, and write key, leaf, chain and roots
+    /// Generate a private key, request a certificate for it, and write the key, certificate, chain and roots to files
     Get(LeafGetArgs),
-    /// List the unexpired leaves of the datacenter, the newest first
+    /// List the datacenter's unexpired leaf certificates, newest first
     List(LeafListArgs),
-    /// Revoke a leaf: `authorize` refuses it in every datacenter until it expires
+    /// Revoke a leaf certificate. The `authorize` endpoint rejects it in every datacenter until it expires
     Revoke(LeafRevokeArgs),
-    /// List the revoked leaves
+    /// List revoked leaf certificates
     Revoked,
 }
 
-/// What leaf to get, and where to.
+/// The arguments of `carrack leaf get`.
 #[derive(Clone, Debug, Args)]
 pub struct LeafGetArgs {
     /// Name of the service
     #[arg(value_name = "SERVICE")]
     pub service: ServiceArg,
-    /// Directory to write to
+    /// Directory to write the files to
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub out: PathBuf,
-    /// Kind of key: ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096
+    /// Key type: ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072 or rsa-4096
     #[arg(long, value_name = "KIND", default_value = "ec-p256")]
     pub key: KeyKind,
-    /// What is asked of the server.
+    /// Options of the signing request.
     #[command(flatten)]
     pub request: RequestArgs,
-    /// Datacenter of the identity; default: the server's
+    /// Datacenter in the certificate's SPIFFE ID; default: the server's datacenter
     #[arg(long, value_name = "NAME")]
     pub datacenter: Option<String>,
-    /// Whether the files stay fresh.
+    /// Options for automatic renewal.
     #[command(flatten)]
     pub renewal: RenewalArgs,
 }
 
-/// Has a CSR signed.
+/// The arguments of `carrack sign`.
 #[derive(Clone, Debug, Args)]
 pub struct SignArgs {
-    /// PEM file of the CSR
+    /// File with the CSR in PEM format
     #[arg(long, value_name = "FILE")]
     pub csr: PathBuf,
-    /// What is asked of the server.
+    /// Options of the signing request.
     #[command(flatten)]
     pub request: RequestArgs,
 }
 
-/// What is asked of the server beside the CSR.
+/// The options that are sent with a CSR.
 #[derive(Clone, Debug, Args)]
 pub struct RequestArgs {
-    /// Which of this token's leaves it is: a newer leaf of one slot supersedes the older; `leaf get` takes the host and the directory for it
+    /// Name that distinguishes this certificate from others requested with the same token. A new certificate supersedes
+    /// the previous one in the same slot; default for `leaf get`: the host name and output directory
     #[arg(long, value_name = "NAME")]
     pub slot: Option<String>,
-    /// Life of the leaf, at most the CA's LeafCertTTL
+    /// Lifetime of the certificate; at most the CA's LeafCertTTL
     #[arg(long, value_name = "DURATION", value_parser = duration_text)]
     pub ttl: Option<String>,
 }
 
 impl LeafCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Get(arguments) => arguments.run(client, output).await,
@@ -121,12 +123,11 @@ impl LeafCommand {
 }
 
 impl LeafGetArgs {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         if self.renewal.renew {
             return renewal::run(self, client).await;
         }
-        // Before anything is signed, and again while the files are written.
+        // Fail early if another process manages the directory. The check is repeated when the files are written.
         drop(self.unkept()?);
         let identity = self.identity(client).await?;
         let (key, signed, served) = self.sign(&identity, client).await?;
@@ -134,7 +135,8 @@ impl LeafGetArgs {
         print(&signed, &written, output)
     }
 
-    /// A new key, what a server signed for it, and the leaf with its chain as it is served.
+    /// Generates a key and requests a certificate for it. Returns the key, the server's response, and the leaf with its
+    /// chain in PEM.
     pub(super) async fn sign(
         &self,
         identity: &SpiffeId,
@@ -144,7 +146,7 @@ impl LeafGetArgs {
         let csr = Csr::new(&key, identity)?;
         let slot = self.request.slot.clone().or_else(|| slot_of(&self.out));
         let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
-        // The identity is already resolved, and a qualified name may be outside the named namespace.
+        // The identity is already resolved, and a qualified name may be outside the selected namespace.
         let answer = request.sign(&csr.pem, &client.unscoped()).await?;
         let signed: SignedCertificate = client.typed(SIGN, &answer)?;
         let served = csr.check(&signed, identity)?;
@@ -165,8 +167,8 @@ impl LeafGetArgs {
         Ok(SpiffeId::service(trust_domain, datacenter, self.service.resolve(client).await?))
     }
 
-    /// Writes the roots and the chain first, then the key and the leaf: who reads in between finds the old pair whole or a new key
-    /// whose leaf follows at once.
+    /// Writes the roots and chain first, then the key and the leaf. A concurrent reader sees either the old key pair,
+    /// or a new key whose certificate follows immediately.
     fn write(&self, key: &SecretKey, served: &str, signed: &SignedCertificate) -> Result<Vec<PathBuf>, CliError> {
         let _held = self.unkept()?;
         let key = key.to_pem();
@@ -179,17 +181,19 @@ impl LeafGetArgs {
         files::write_all(&self.out, &files)
     }
 
-    /// Refuses a directory whose files another process keeps fresh: it would lose their owner, mode and other forms.
+    /// Fails if another process renews the files in the output directory. Overwriting them would lose their owner, mode
+    /// and additional formats.
     fn unkept(&self) -> Result<Option<File>, CliError> {
         unkept(&self.out).map_err(|_| {
             let what =
-                format!("an agent or `carrack leaf get --renew` keeps the files in {} fresh", self.out.display());
-            CliError::usage(what, "use those, or name another directory with --out")
+                format!("the files in {} are managed by an agent or by `carrack leaf get --renew`", self.out.display());
+            CliError::usage(what, "use the existing files, or choose another directory with --out")
         })
     }
 }
 
-/// The slot of a leaf that is written into a directory: the next one there takes its place, and nothing waits for the one that is gone.
+/// Derives a slot name from the host and output directory. The next certificate written there supersedes this one, so a
+/// root rotation does not wait for an overwritten certificate.
 fn slot_of(directory: &Path) -> Option<String> {
     let directory = std::fs::canonicalize(directory).or_else(|_| std::path::absolute(directory)).ok()?;
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -212,7 +216,6 @@ impl RequestArgs {
 }
 
 impl SignArgs {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let csr = files::pem(&self.csr, CERTIFICATE_REQUEST)?;
         let what = || self.csr.display().to_string();
@@ -228,15 +231,15 @@ impl SignArgs {
         }
         output.text(&served(&what(), &signed)?)?;
         if !left_out.is_empty() {
-            // The output is the certificate, and goes into a file.
-            let text = format!("the leaf does not have what the CSR asks for beside: {}", left_out.join(", "));
+            // Use standard error, because standard output is the certificate and is usually redirected to a file.
+            let text = format!("the certificate does not have these key usages that the CSR requested: {}", left_out.join(", "));
             output.note(&text);
         }
         Ok(())
     }
 }
 
-/// A request for a leaf, with the public key it is for.
+/// A CSR and its public key.
 struct Csr {
     pem: String,
     public_key: Vec<u8>,
@@ -253,27 +256,28 @@ impl Csr {
         Ok(Self { pem, public_key: rcgen::PublicKeyData::subject_public_key_info(&pair) })
     }
 
-    /// Checks that the answer is for this request's key and identity, and gives leaf and chain as they are served.
+    /// Checks that the response matches this CSR's key and identity. Returns the leaf followed by its chain, in PEM.
     fn check(&self, signed: &SignedCertificate, identity: &SpiffeId) -> Result<String, CliError> {
-        let refused = |why: String| CliError::Certificate { what: "the server's answer".into(), why };
+        let refused = |why: String| CliError::Certificate { what: "the server's response".into(), why };
         let leaf = CertificateDer::from_pem_slice(signed.cert_pem.as_bytes());
-        let leaf = leaf.map_err(|_| refused("it holds no leaf".into()))?;
+        let leaf = leaf.map_err(|_| refused("it contains no leaf certificate".into()))?;
         let (_, leaf) = X509Certificate::from_der(&leaf).map_err(|error| refused(error.to_string()))?;
         if leaf.public_key().raw != self.public_key {
-            return Err(refused("the leaf is for another key".into()));
+            return Err(refused("the certificate is for a different public key".into()));
         }
         if signed.spiffe_id != identity.to_string() {
-            return Err(refused(format!("{identity} was asked for, and the leaf is for {}", signed.spiffe_id)));
+            return Err(refused(format!("the request was for {identity}, but the certificate is for {}", signed.spiffe_id)));
         }
-        served("the server's answer", signed)
+        served("the server's response", signed)
     }
 }
 
-/// The leaf and what stands between it and a root, as a server presents them. Some answers carry the chain behind the leaf already.
+/// Returns the leaf followed by its intermediates, as a TLS server presents them. Some responses already append the
+/// chain to the leaf, so only the first certificate of `cert_pem` is used.
 fn served(what: &str, signed: &SignedCertificate) -> Result<String, CliError> {
     let end = "-----END CERTIFICATE-----";
     let Some(position) = signed.cert_pem.find(end) else {
-        return Err(CliError::Certificate { what: what.into(), why: "it holds no leaf".into() });
+        return Err(CliError::Certificate { what: what.into(), why: "it contains no leaf certificate".into() });
     };
     Ok(format!("{}\n{}", &signed.cert_pem[..position + end.len()], signed.chain_pem))
 }
@@ -304,7 +308,7 @@ fn print(signed: &SignedCertificate, written: &[PathBuf], output: &mut Output<'_
         ])?;
         let word = |path: &Path| for_shell(&shown(path));
         let check = format!("openssl verify -CAfile {} -untrusted {} {}", word(roots), word(chain), word(leaf));
-        output.line(&format!("\nCheck it: {}", visible(&check)))?;
+        output.line(&format!("\nTo verify the certificate: {}", visible(&check)))?;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `carrack login` and `carrack logout`: a workload exchanges what its platform has signed for a token, and gives it back.
+//! `carrack login` and `carrack logout`: exchanges a workload's platform-signed JWT for an ACL token, and deletes that
+//! token.
 
 use std::path::{Path, PathBuf};
 
@@ -13,22 +14,22 @@ use super::{
     output::{Format, Output},
 };
 
-/// A login.
+/// The arguments of `carrack login`.
 #[derive(Clone, Debug, Args)]
 pub struct LoginArgs {
-    /// What the workload shows
+    /// Auth method and bearer token of the workload
     #[command(flatten)]
     shown: ShownArgs,
-    /// File for the token's secret, which CONSUL_HTTP_TOKEN_FILE can name; default: it is printed
+    /// File to write the token's secret to, for use with CONSUL_HTTP_TOKEN_FILE; default: print the secret
     #[arg(long, value_name = "FILE")]
     token_sink_file: Option<PathBuf>,
-    /// A note in the token's description, such as pod=web-1; may be given several times
+    /// Metadata to add to the token's description, such as pod=web-1; can be repeated
     #[arg(long, value_name = "NAME=TEXT", value_parser = pair)]
     meta: Vec<(String, String)>,
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
-    let (name, text) = text.split_once('=').ok_or("write NAME=TEXT")?;
+    let (name, text) = text.split_once('=').ok_or("expected NAME=TEXT, for example pod=web-1")?;
     Ok((name.into(), text.into()))
 }
 
@@ -44,7 +45,7 @@ impl LoginArgs {
         let Some(sink) = sink else { return print_new_token(&answer, client, output) };
         let secret = answer["SecretID"].as_str().unwrap_or_default();
         if let Err(error) = sink.write(secret) {
-            // Nobody has it. If that fails too, it ends by itself.
+            // The secret could not be saved, so delete the token. If that also fails, the token expires on its own.
             drop(client.with_token(secret.to_owned()).unscoped().post("/v1/acl/logout", &json!({})).await);
             return Err(error);
         }
@@ -52,13 +53,13 @@ impl LoginArgs {
         match output.format() {
             Format::Json => output.json(&json!({ "AccessorID": answer["AccessorID"], "ExpirationTime": until })),
             Format::Table => {
-                output.line(&format!("Logged in until {until}: the secret is in {}.", sink.path.display()))
+                output.line(&format!("Logged in. The token expires {until}, and its secret is in {}.", sink.path.display()))
             }
         }
     }
 }
 
-/// The file for a token's secret.
+/// The file to which the token's secret is written.
 struct Sink<'a> {
     path: &'a Path,
     directory: &'a Path,
@@ -66,15 +67,15 @@ struct Sink<'a> {
 }
 
 impl<'a> Sink<'a> {
-    /// Before there is a token that could be lost.
+    /// Validates the path. Called before the login, so that a bad path does not lose a token.
     fn check(path: &'a Path) -> Result<Self, CliError> {
         let wrong = |why: &str| {
             CliError::usage(
                 format!("--token-sink-file {} {why}", path.display()),
-                "name a file, such as /run/carrack/token",
+                "pass the path of a file, such as /run/carrack/token",
             )
         };
-        let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| wrong("names no file"))?;
+        let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| wrong("is not a valid file name"))?;
         if path.is_dir() {
             return Err(wrong("is a directory"));
         }
@@ -92,6 +93,6 @@ pub(super) async fn logout(client: &Client, output: &mut Output<'_>) -> Result<(
     client.post("/v1/acl/logout", &json!({})).await?;
     match output.format() {
         Format::Json => output.json(&json!({ "LoggedOut": true })),
-        Format::Table => output.line("Logged out: the token entitles to nothing any more."),
+        Format::Table => output.line("Logged out. The token is no longer valid."),
     }
 }

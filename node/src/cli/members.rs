@@ -1,4 +1,4 @@
-//! `carrack members list|remove`: the servers of the datacenter.
+//! `carrack members list|remove`: lists and removes the datacenter's servers.
 
 use carrack_api::http::bodies::status::MemberEntry;
 use clap::Subcommand;
@@ -12,21 +12,20 @@ use super::{
 
 const ROUTE: &str = "/v1/carrack/members";
 
-/// Lists and removes the servers of the datacenter.
+/// The subcommands of `carrack members`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MembersCommand {
-    /// List the servers
+    /// List the datacenter's servers
     List,
-    /// Remove a server for good: its node id is never used again
+    /// Permanently remove a server. Its node ID is never reused
     Remove {
-        /// Name or id of the server
+        /// Name or ID of the server
         #[arg(value_name = "NODE")]
         node: String,
     },
 }
 
 impl MembersCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::List => list(client, output).await,
@@ -48,10 +47,9 @@ async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<
     if output.format() == Format::Json {
         return output.json(&serde_json::json!({ "Removed": node }));
     }
-    output.line(&format!("{node} is removed; its node id is never used again."))?;
+    output.line(&format!("Server {node} is removed; its node ID is never used again."))?;
     output.line(
-        "Removing takes no knowledge back: that server still has its keys. Wipe its data directory; \
-         if others may have it, treat it as compromised.",
+        "The removed server still has its private keys. Wipe its data directory. If anyone else may have a copy, treat the server as compromised.",
     )
 }
 
@@ -72,6 +70,6 @@ pub fn print(members: &[MemberEntry], output: &mut Output<'_>) -> Result<(), Cli
         ]
     });
     let headings =
-        ["Node", "Id", "Raft address", "Role", "Voter", "Reachable", "Lag", "Certificate until", "Let in by token"];
+        ["Node", "Id", "Raft address", "Role", "Voter", "Reachable", "Lag", "Certificate expires", "Join token"];
     output.table(headings, rows)
 }

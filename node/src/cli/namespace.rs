@@ -1,4 +1,4 @@
-//! `carrack namespace`: what belongs to a team.
+//! `carrack namespace`: manages namespaces, which give each team its own services, tokens, policies and intentions.
 
 pub(crate) mod class;
 pub mod scope;
@@ -17,56 +17,58 @@ use super::{
 
 const NAMESPACES: &str = "/v1/namespaces";
 
-/// Namespaces.
+/// The subcommands of `carrack namespace`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum NamespaceCommand {
-    /// Make a namespace: services have names of their own in it, and its administrators give away nothing outside of it
+    /// Create a namespace. It has its own service names, and its administrators cannot grant permissions outside it
     Create {
-        /// Its name: small letters, digits and hyphens
+        /// Name of the namespace: lowercase letters, digits and hyphens
         #[arg(value_name = "NAME")]
         name: String,
-        /// What it has.
+        /// Settings of the namespace.
         #[command(flatten)]
         settings: SettingArgs,
     },
-    /// Show a namespace, and what a deletion waits for
+    /// Show a namespace, including the progress of a pending deletion
     Read {
-        /// Its name
+        /// Name of the namespace
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Change a namespace: given values replace the present ones, the rest stays
+    /// Update a namespace. Fields that you do not specify keep their values
     Update {
-        /// Its name
+        /// Name of the namespace
         #[arg(value_name = "NAME")]
         name: String,
-        /// What it has.
+        /// Settings of the namespace.
         #[command(flatten)]
         settings: SettingArgs,
     },
-    /// List the namespaces
+    /// List namespaces
     List,
     /// Delete a namespace with its tokens, policies, roles and intentions
     Delete {
-        /// Its name
+        /// Name of the namespace
         #[arg(value_name = "NAME")]
         name: String,
-        /// Also if something is in it
+        /// Delete the namespace even if it is not empty
         #[arg(long)]
         force: bool,
     },
 }
 
-/// What a namespace has.
+/// The flags that set the fields of a namespace.
 #[derive(Clone, Debug, Args)]
 pub struct SettingArgs {
-    /// A note for people
+    /// Human-readable description
     #[arg(long)]
     pub description: Option<String>,
-    /// A policy of `default` that counts for all of its tokens where they have no rule of their own; may be given several times
+    /// Policy from the `default` namespace to apply to all tokens in this namespace; a token's own rules take
+    /// precedence; can be repeated
     #[arg(long = "default-policy", value_name = "NAME")]
     pub policies: Vec<String>,
-    /// A role of `default`, likewise
+    /// Role from the `default` namespace to apply to all tokens in this namespace; a token's own rules take precedence;
+    /// can be repeated
     #[arg(long = "default-role", value_name = "NAME")]
     pub roles: Vec<String>,
 }
@@ -128,7 +130,7 @@ impl NamespaceCommand {
                 let route = route(name);
                 let mut body = client.read(&route, &[]).await?;
                 if !settings.put_into(&mut body) {
-                    return Err(CliError::usage("there is nothing to change", "say what: `--help` lists it"));
+                    return Err(CliError::usage("there is nothing to change", "pass at least one flag to update; `--help` lists them"));
                 }
                 print(&client.write(&route, &body).await?, client, output)
             }
@@ -139,7 +141,7 @@ impl NamespaceCommand {
 }
 
 impl SettingArgs {
-    /// Sets what was given; whether that was anything.
+    /// Sets the fields for the flags that the user passed. Returns whether there were any.
     fn put_into(&self, body: &mut Value) -> bool {
         if let Some(description) = &self.description {
             body["Description"] = json!(description);
@@ -192,7 +194,7 @@ async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<()
     if is_deleted {
         let waits = content(name, client).await?;
         let unconfirmed = Some(waits.unconfirmed.join(", ")).filter(|text| !text.is_empty());
-        output.facts([("Waits for", unconfirmed), ("Name free at", waits.free_at)])?;
+        output.facts([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", waits.free_at)])?;
     }
     Ok(())
 }
@@ -211,17 +213,17 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
     let content = content(name, client).await?;
     if !is_forced && !content.is_empty() {
         for reference in &content.login_references {
-            output.note(&format!("{reference} names the namespace `{name}`"));
+            output.note(&format!("{reference} refers to the namespace `{name}`"));
         }
-        let what = format!("the namespace `{name}` has {} in it, which go with it", content.text());
-        return Err(CliError::usage(what, "add --force to delete all of it"));
+        let what = format!("the namespace `{name}` is not empty: deleting it would also delete {}", content.text());
+        return Err(CliError::usage(what, "add --force to delete the namespace and its contents"));
     }
     client.delete(&route(name)).await?;
     if !content.login_references.is_empty() {
         let remaining = self::content(name, client).await?.login_references;
         for reference in &content.login_references {
             output.note(&if remaining.contains(reference) {
-                format!("{reference} still names `{name}`, and would apply to a new namespace with that name: change or delete it")
+                format!("{reference} still refers to `{name}`, and would apply to a new namespace with that name: change or delete it")
             } else {
                 format!("{reference} was deleted with the namespace")
             });
@@ -231,8 +233,7 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
         return output.json(&json!({ "Deleted": name }));
     }
     output.line(&format!(
-        "The namespace `{name}` is deleted, with {}. Authorization now denies its identities; `carrack namespace read {name}` says when \
-         its name is free again.",
+        "The namespace `{name}` is deleted, along with {}. Authorization now denies its identities. `carrack namespace read {name}` shows when the name can be reused.",
         content.text()
     ))
 }

@@ -1,5 +1,5 @@
-//! Command output: tables for people and JSON for programs.
-//! Every method of [`Output`] sanitizes its text, so callers can pass untrusted values.
+//! Command output, as human-readable tables or machine-readable JSON. Every method of [`Output`] sanitizes its text, so
+//! callers can pass untrusted values.
 
 use std::io::{self, Write};
 
@@ -11,13 +11,13 @@ use serde::Serialize;
 
 use super::error::CliError;
 
-/// The form of the output.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable tables.
     #[default]
     Table,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
 }
 
@@ -28,12 +28,12 @@ pub struct Fact {
 }
 
 impl Fact {
-    /// A value on one line. `None` is omitted from the output.
+    /// Creates a single-line value. `None` is omitted from the output.
     pub fn new(name: &'static str, value: Option<String>) -> Self {
         Self::list(name, Vec::from_iter(value))
     }
 
-    /// A list with one item per line. An empty list is omitted from the output.
+    /// Creates a list with one item per line. An empty list is omitted from the output.
     pub fn list(name: &'static str, items: Vec<String>) -> Self {
         Self { name, lines: items }
     }
@@ -45,7 +45,7 @@ impl From<(&'static str, Option<String>)> for Fact {
     }
 }
 
-/// Where a command prints to, in which form.
+/// The destination and format of a command's output.
 pub struct Output<'a> {
     format: Format,
     writer: &'a mut (dyn Write + Send),
@@ -53,7 +53,6 @@ pub struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    /// An output in a form to a writer.
     pub fn new(format: Format, writer: &'a mut (dyn Write + Send)) -> Self {
         Self { format, writer, notes: None }
     }
@@ -74,7 +73,7 @@ impl<'a> Output<'a> {
         };
     }
 
-    /// The form that was asked for.
+    /// Returns the output format that the user selected.
     pub fn format(&self) -> Format {
         self.format
     }
@@ -91,7 +90,7 @@ impl<'a> Output<'a> {
         self.write_sanitized(&format!("{}\n", with_continuation_marks(text)))
     }
 
-    /// Prints a user's document, such as policy rules, indented so that it cannot pass for other output.
+    /// Prints a user-supplied document, such as policy rules, indented so that it cannot be mistaken for other output.
     pub fn indented(&mut self, text: &str) -> Result<(), CliError> {
         let indent = |line: &str| if line.is_empty() { "\n".to_owned() } else { format!("    {line}\n") };
         self.write_sanitized(&multi_line(text).lines().map(indent).collect::<String>())
@@ -106,23 +105,23 @@ impl<'a> Output<'a> {
         self.writer.write_all(text.as_bytes()).map_err(CliError::Output)
     }
 
-    /// A writer for banners. It sanitizes like [`Self::text`].
+    /// Returns a writer for startup banners, which sanitizes like [`Self::text`].
     pub fn writer(&mut self) -> impl Write + Send {
         SanitizingWriter(&mut *self.writer)
     }
 
-    /// Makes everything printed visible.
+    /// Flushes buffered output.
     pub fn flush(&mut self) -> Result<(), CliError> {
         self.writer.flush().map_err(CliError::Output)
     }
 
-    /// Prints a value as JSON over several lines.
+    /// Prints a value as pretty-printed JSON.
     pub fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string_pretty(value);
         self.write_json(text)
     }
 
-    /// Prints a value as JSON in one line.
+    /// Prints a value as single-line JSON.
     pub fn json_line(&mut self, value: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string(value);
         self.write_json(text)
@@ -142,7 +141,8 @@ impl<'a> Output<'a> {
         self.rows(headings.into(), rows.into_iter().map(Vec::from))
     }
 
-    /// The same with the namespace of each row before it: what lies in several may have one name. None: `default`.
+    /// Prints a table with a leading namespace column, because names are unique only within a namespace. A namespace of
+    /// `None` means `default`.
     pub fn table_of_namespaces<const COLUMNS: usize>(
         &mut self,
         headings: [&str; COLUMNS],
@@ -162,7 +162,7 @@ impl<'a> Output<'a> {
         self.aligned(table)
     }
 
-    /// Prints names with their values; what has no value is left out.
+    /// Prints labeled values in two aligned columns. Labels without a value are omitted.
     pub fn facts(&mut self, facts: impl IntoIterator<Item = impl Into<Fact>>) -> Result<(), CliError> {
         let mut table = plain_table();
         for Fact { name, lines } in facts.into_iter().map(Into::into) {
@@ -202,7 +202,7 @@ fn plain_table() -> Table {
     table
 }
 
-/// A text as one word of a command that people paste into a shell.
+/// Quotes `text` as one shell word, for commands that users copy and paste.
 pub fn for_shell(text: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "/._-+:@%,=".contains(character);
     match !text.is_empty() && text.chars().all(is_plain) {
@@ -211,12 +211,12 @@ pub fn for_shell(text: &str) -> String {
     }
 }
 
-/// The text, or `-` for none.
+/// Returns the text, or `-` if it is missing or empty.
 pub fn or_dash(text: Option<String>) -> String {
     text.filter(|text| !text.is_empty()).unwrap_or_else(|| "-".into())
 }
 
-/// `yes` or `no`.
+/// Formats a boolean as `yes` or `no`.
 pub fn yes_or_no(flag: bool) -> String {
     if flag { "yes".into() } else { "no".into() }
 }

@@ -1,5 +1,7 @@
-//! The mesh prober: workloads with leaves of their agents that connect to each other all the time, so that a rotation can be seen not to
-//! break them. Each follows its leaf and its agent's bundle; every handshake is a full one of mutual TLS, inside of this process.
+//! The mesh prober, which shows whether a root rotation breaks connections between workloads.
+//!
+//! Each simulated workload watches its certificate and trust bundle at its agent. The prober continuously runs full
+//! mTLS handshakes between all pairs of workloads, inside this process.
 
 mod target;
 #[cfg(test)]
@@ -35,27 +37,27 @@ pub use self::{
 };
 use crate::cli::client::Client;
 
-/// Between two handshakes: at most 200 a second, which costs a machine little.
+/// Pause between handshakes. This limits the prober to 200 per second, a negligible load.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The same while nobody looks: at most 10 a second.
+/// Pause between handshakes in quiet mode, which limits the prober to 10 per second.
 const QUIET_PAUSE: Duration = Duration::from_millis(100);
-/// The last reasons of failures that are kept: they are for people, who read a few.
+/// Number of recent failure messages to keep. A user reads only a few.
 const FAILURES_MAX: usize = 8;
 
-/// What a prober has seen so far.
+/// A snapshot of a prober's results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// How many handshakes have succeeded.
+    /// The number of successful handshakes.
     pub shaken: u64,
-    /// How many have failed.
+    /// The number of failed handshakes.
     pub failed: u64,
-    /// Why the last of these have, with who called whom; the newest at the end.
+    /// The most recent failure messages, oldest first. Each names the client and the server.
     pub failures: VecDeque<String>,
-    /// Which workloads hear nothing from their agents, and why.
+    /// One error message for each workload that cannot get a usable certificate or bundle from its agent.
     pub troubles: Vec<String>,
 }
 
-/// Workloads that connect to each other until it is dropped. It holds their keys in memory alone.
+/// Runs mTLS handshakes between workloads until it is dropped. Private keys are kept only in memory.
 pub struct Prober {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
@@ -68,12 +70,12 @@ struct Shared {
     failed: AtomicU64,
     failures: Mutex<VecDeque<String>>,
     is_quiet: AtomicBool,
-    /// How many times every pair has had its turn.
+    /// The number of completed rounds. A round covers every ordered pair of workloads.
     rounds: watch::Sender<u64>,
 }
 
 impl Prober {
-    /// Lets these workloads, each by a client of its agent, connect to each other.
+    /// Starts probing. Each workload comes with a client for its agent.
     pub fn start(workloads: Vec<(Target, Client)>, wall_clock: Arc<dyn WallClock>) -> Self {
         let mut tasks = JoinSet::new();
         let followed = workloads.into_iter().map(|(target, client)| Followed::start(target, client, &mut tasks));
@@ -91,7 +93,7 @@ impl Prober {
         Self { shared, tasks }
     }
 
-    /// What it has seen so far.
+    /// Returns a snapshot of the results so far.
     pub fn seen(&self) -> Seen {
         let troubles = self.shared.workloads.iter().filter_map(|workload| workload.trouble());
         Seen {
@@ -102,26 +104,27 @@ impl Prober {
         }
     }
 
-    /// Whether it makes few handshakes only, because nobody looks.
+    /// Enables or disables quiet mode, which lowers the handshake rate while no results are displayed.
     pub fn set_quiet(&self, is_quiet: bool) {
         self.shared.is_quiet.store(is_quiet, Ordering::Relaxed);
     }
 
-    /// Waits until every pair has had its turn, for so long at most: of workloads that their agents do not answer no handshake comes.
+    /// Waits up to `within` for the first complete round. The limit is needed because a workload whose agent does not
+    /// respond never completes a handshake.
     pub async fn wait_for_round(&self, within: Duration) {
         let mut rounds = self.shared.rounds.subscribe();
-        // Time that is over is no failure: what was not heard is in the troubles.
+        // A timeout is not an error here, because agent errors are reported in the results.
         let _ = timeout(within, rounds.wait_for(|rounds| *rounds > 0)).await;
     }
 
-    /// Ends it.
+    /// Stops the prober and waits for its tasks to exit.
     pub async fn stop(mut self) {
         self.tasks.shutdown().await;
     }
 }
 
 impl Shared {
-    /// Every ordered pair in turn, one handshake at a time.
+    /// Probes every ordered pair of workloads in a loop, one handshake at a time.
     async fn probe(&self) {
         loop {
             let mut is_whole = true;
@@ -139,7 +142,8 @@ impl Shared {
         }
     }
 
-    /// Whether the two have had their turn: they had leaves, or it is known why one has none.
+    /// Runs one handshake. Returns whether the pair counts for this round, which requires each workload to have either
+    /// a certificate or a known error.
     async fn connect(&self, calling: &Followed, called: &Followed) -> bool {
         let (Some(client), Some(server)) = (calling.workload(), called.workload()) else {
             let is_told = |it: &Followed| it.workload().is_some() || it.trouble().is_some();
@@ -170,7 +174,8 @@ impl Shared {
     }
 }
 
-/// Why the peer is not who it should be. That it is of the same trust domain was verified.
+/// Returns an error message if the peer is not the expected service. The handshake has already verified the trust
+/// domain.
 fn unexpected(seen: &Verified, expected: &Target) -> Option<String> {
     let is_it = |id: &SpiffeId| matches!(&id.path, SpiffePath::Service { service, .. } if expected.matches(service));
     (!is_it(&seen.id))

@@ -1,4 +1,4 @@
-//! `carrack proxy`: the proxy of one service.
+//! `carrack proxy`: runs the built-in mTLS sidecar proxy for one service.
 
 pub mod envoy;
 pub mod mesh_args;
@@ -17,16 +17,16 @@ use super::{
     server::run,
 };
 
-/// What the proxy does.
+/// The arguments of `carrack proxy`.
 #[derive(Clone, Debug, Args)]
 pub struct ProxyArgs {
-    /// Name of the service; default: the only one that the binding rules make of this program
+    /// Name of the service; default: the service that the binding rules assign to this process, if there is exactly one
     #[arg(long, value_name = "SERVICE")]
     pub service: Option<ServiceArg>,
-    /// Where the service is, and what it reaches.
+    /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
     pub place: PlaceArgs,
-    /// Address of the proxy's own /metrics
+    /// Address on which the proxy serves its own /metrics
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
 }
@@ -76,7 +76,7 @@ impl ProxyArgs {
     }
 }
 
-/// Says who the proxy is, once it has its leaf.
+/// Prints the proxy's service, listener and upstreams, once the proxy has its certificate.
 fn announce_proxy(
     options: &ProxyOptions,
     service: &Name,

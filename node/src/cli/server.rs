@@ -1,4 +1,4 @@
-//! The arguments of `carrack server` and of `carrack dev`, and what they ask for.
+//! The arguments of `carrack server` and `carrack dev`, and how they determine a server's configuration and start mode.
 
 pub(crate) mod run;
 pub mod settings;
@@ -29,17 +29,19 @@ use super::{
     files,
 };
 
-/// Runs a server of a datacenter.
+/// The arguments of `carrack server`.
 #[derive(Clone, Debug, Args)]
 pub struct ServerArgs {
-    /// Create the datacenter with this as its first server. Without effect when the data directory holds a server already
+    /// Create a new datacenter with this server as its first member. Ignored if the data directory already contains a
+    /// server
     #[arg(long, conflicts_with = "join")]
     pub bootstrap: bool,
-    /// Join the datacenter that made this token (`carrack token join --node <name>`), or `@FILE` that holds it
+    /// Join an existing datacenter with a token from `carrack token join --node <name>`; `@FILE` reads the token from a
+    /// file
     #[arg(long, value_name = "TOKEN", env = "CARRACK_JOIN_TOKEN", hide_env_values = true)]
     pub join: Option<String>,
-    /// With --bootstrap: create the datacenter as a secondary of the primary that made this token (`carrack federation token
-    /// --datacenter <name>`), or `@FILE` that holds it
+    /// With --bootstrap: create the datacenter as a secondary, with a token from
+    /// `carrack federation token --datacenter <name>` in the primary; `@FILE` reads the token from a file
     #[arg(
         long,
         value_name = "TOKEN",
@@ -48,24 +50,25 @@ pub struct ServerArgs {
         hide_env_values = true
     )]
     pub join_primary: Option<String>,
-    /// Every server of the datacenter was restored from a copy of its data directory. Give this flag to each of them, once (docs/operations/recovery.md)
+    /// Confirm that every server of the datacenter was restored from a backup of its data directory. Pass this flag to
+    /// each server, on its first start only (see docs/operations/recovery.md)
     #[arg(long, conflicts_with_all = ["bootstrap", "join"])]
     pub all_restored: bool,
-    /// The configuration.
+    /// The server's configuration file and settings.
     #[command(flatten)]
     pub config: ConfigArgs<ServerFlags>,
 }
 
-/// Runs datacenters of servers in one process, for a first look and for development.
+/// The arguments of `carrack dev`.
 #[derive(Clone, Debug, Args)]
 pub struct DevArgs {
-    /// Directory for all data; default: a temporary one, deleted at the end
+    /// Directory for all data; default: a temporary directory that is deleted on exit
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Added to every port, so that two of them can run
+    /// Offset added to every port, so that several instances can run on one host
     #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u16).range(..50_000))]
     pub port_offset: u16,
-    /// How many datacenters; the first is the primary
+    /// Number of datacenters; the first is the primary
     #[arg(
         long,
         value_name = "NUMBER",
@@ -73,7 +76,7 @@ pub struct DevArgs {
         value_parser = clap::value_parser!(u8).range(1..=i64::from(DATACENTERS_MAX))
     )]
     pub datacenters: u8,
-    /// How many servers in each
+    /// Number of servers per datacenter
     #[arg(
         long,
         value_name = "NUMBER",
@@ -84,18 +87,18 @@ pub struct DevArgs {
 }
 
 impl ServerArgs {
-    /// The validated configuration, and how to start with it.
+    /// Returns the validated configuration and the start mode.
     pub fn resolve(&self) -> Result<(Loaded, Start), CliError> {
         let purpose = if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start };
         let token = self.token();
         let found = token.as_ref().ok().and_then(Option::as_ref).map(Token::tells).unwrap_or_default();
         let mut loaded = self.config.load(purpose, found)?;
-        // A supervisor gives the same command line at each start, and the token's file may be gone by then.
+        // Ignore token errors on a restart. A supervisor passes the same arguments every time, and the token file may
+        // have been deleted.
         if holds_server(&loaded.config.data_dir) && !self.all_restored {
             loaded.warnings.extend(self.first_start_flag().map(|flag| {
                 format!(
-                    "{flag} has no effect: the data directory {} already holds server {} of datacenter {}, which restarts. To create or join \
-                     a datacenter, use an empty data directory",
+                    "{flag} has no effect: the data directory {} already contains server {} of datacenter {}, which is being restarted. To create or join a datacenter, use an empty data directory",
                     loaded.config.data_dir.display(),
                     loaded.config.node_name,
                     loaded.config.datacenter
@@ -113,13 +116,13 @@ impl ServerArgs {
         Ok((loaded, start))
     }
 
-    /// The configuration as it is now, for a server that runs.
+    /// Loads the configuration again for a running server.
     pub fn reload(&self) -> Result<Loaded, ConfigError> {
         let token = self.token().ok().flatten();
         self.config.load(Purpose::Start, token.as_ref().map(Token::tells).unwrap_or_default())
     }
 
-    /// The given flag that applies only to an empty data directory.
+    /// Returns the name of the flag that the user passed and that applies only to an empty data directory, if any.
     fn first_start_flag(&self) -> Option<&'static str> {
         match (&self.join, &self.join_primary) {
             (Some(_), _) => Some("the join token (--join)"),
@@ -137,14 +140,14 @@ impl ServerArgs {
     }
 }
 
-/// What a server begins with beside its configuration.
+/// The token with which a new server joins a datacenter or a federation.
 enum Token {
     Join(JoinTokenText),
     Federation(FederationTokenText),
 }
 
 impl Token {
-    /// The settings that follow from it.
+    /// Returns the settings that can be derived from the token.
     fn tells(&self) -> BTreeMap<&'static str, String> {
         let (name, datacenter, servers) = match self {
             Self::Join(token) => (Some(&token.node_name), &token.datacenter, &token.addresses),
@@ -157,7 +160,8 @@ impl Token {
     }
 }
 
-/// The address of this machine from which it reaches another one. Nothing is sent: the system looks up its route.
+/// Returns the local IP address that this host uses to reach `server`. No packet is sent: connecting a UDP socket only
+/// looks up the route.
 fn address_towards(server: &str) -> Option<IpAddr> {
     let server = server.to_socket_addrs().ok()?.next()?;
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -172,18 +176,18 @@ pub(super) fn token_text(text: &str) -> Result<String, CliError> {
     match token.trim() {
         token if token.len() <= TOKEN_TEXT_BYTES_MAX && !token.is_empty() => Ok(token.into()),
         _ => Err(CliError::usage(
-            format!("{path} holds no token"),
-            "make one with `carrack token join` or `carrack token agent`, or with `carrack federation token` in the primary",
+            format!("the file {path} does not contain a valid token"),
+            "create one with `carrack token join` or `carrack token agent`, or with `carrack federation token` in the primary",
         )),
     }
 }
 
 fn parse_join_token(text: &str) -> Result<JoinTokenText, CliError> {
-    let next = "make one with `carrack token join --node <name>` on a server of the datacenter";
+    let next = "create a join token with `carrack token join --node <name>` on a server of the datacenter";
     text.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
 }
 
 fn parse_federation_token(text: &str) -> Result<FederationTokenText, CliError> {
-    let next = "make one with `carrack federation token --datacenter <name>` in the primary";
+    let next = "create a federation token with `carrack federation token --datacenter <name>` in the primary";
     text.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
 }

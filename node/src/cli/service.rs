@@ -1,4 +1,4 @@
-//! `carrack service names`: the host names that clients check.
+//! `carrack service names`: manages the DNS names in a service's certificates, for clients that verify host names.
 
 use clap::{Args, Subcommand};
 use serde::Deserialize;
@@ -13,26 +13,26 @@ use super::{
 
 const ROUTE: &str = "/v1/carrack/service-names";
 
-/// Services.
+/// The subcommands of `carrack service`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ServiceCommand {
-    /// Show DNS names of services, and give them: they stand in their leaves, for clients that check host names
+    /// Show, add or remove the DNS names (SANs) in a service's certificates, for clients that verify host names
     Names(NamesArgs),
 }
 
-/// Whose names, and what to change.
+/// The arguments of `carrack service names`.
 #[derive(Clone, Debug, Args)]
 pub struct NamesArgs {
-    /// Name of the service; without it, all services with DNS names are shown
+    /// Name of the service; default: show all services that have DNS names
     #[arg(value_name = "SERVICE")]
     pub service: Option<ServiceArg>,
-    /// Give the service this DNS name, which no other service has; may be given several times
+    /// DNS name to add, which must not belong to another service; can be repeated
     #[arg(long = "dns", value_name = "NAME", requires = "service")]
     pub add: Vec<String>,
-    /// Take this DNS name away; may be given several times
+    /// DNS name to remove; can be repeated
     #[arg(long, value_name = "NAME", requires = "service")]
     pub remove: Vec<String>,
-    /// Take the names from services that have them, or whose leaves still have them
+    /// Add the names even if they belong to another service, or are still in its unexpired certificates
     #[arg(long, requires = "add")]
     pub take_over: bool,
 }
@@ -62,7 +62,7 @@ impl ServiceCommand {
             Some(service) => Some(service.resolve(client).await?),
             None => None,
         };
-        // A qualified service may be outside the named namespace, which the server would filter out.
+        // A qualified service may be outside the selected namespace, and the server would filter it out.
         let client = &if service.is_some() { client.unscoped() } else { client.clone() };
         let mut answer = client.read(ROUTE, &[]).await?;
         let is_meant = |entry: &Value| match &service {
@@ -81,7 +81,7 @@ impl ServiceCommand {
                 let names = visible(&remove.join(", "));
                 return Err(CliError::NotYet {
                     text: format!(
-                        "nothing was changed: {service} does not have {names}; `carrack service names` shows which service has which names"
+                        "nothing was changed: {service} does not have {names}; `carrack service names` lists the DNS names of every service"
                     ),
                 });
             }
@@ -99,6 +99,6 @@ impl ServiceCommand {
             let left = entry.released.iter().map(released).collect();
             [spelling.format(&entry.service), lines(entry.dns_names), lines(left)]
         });
-        output.table(["Service", "DNS names", "Former ones in its leaves"], rows)
+        output.table(["Service", "DNS names", "Removed names still in certificates"], rows)
     }
 }

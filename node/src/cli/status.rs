@@ -1,4 +1,4 @@
-//! `carrack status`: who leads, how far the log is, what the CA has, what is wrong.
+//! `carrack status`: shows the leader, the Raft log's progress, the servers, the CA and current problems.
 
 use carrack_api::http::bodies::status::{BundleStatus, CaSummary, SnapshotTransfer, Status};
 
@@ -12,7 +12,7 @@ use super::{
 
 const ROUTE: &str = "/v1/carrack/status";
 
-/// Asks the server for its status and prints it.
+/// Fetches the server's status and prints it.
 pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.read(ROUTE, &[]).await?;
     if output.format() == Format::Json {
@@ -21,7 +21,7 @@ pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
     print(&client.typed(ROUTE, &answer)?, output)
 }
 
-/// Prints what is wrong, and nothing else.
+/// Prints only the problems. Returns [`CliError::Problems`] if there are any.
 pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.read(ROUTE, &[]).await?;
     let problems = client.typed::<Status>(ROUTE, &answer)?.problems;
@@ -37,19 +37,19 @@ fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
     let leader = status.leader.as_ref();
     let leader_id = leader.map(|leader| leader.node_id);
     let leader = leader.map_or("none".into(), |leader| format!("{} (id {})", leader.node_name, leader.node_id));
-    // Only the leader knows whether a majority's clocks agreed on it.
+    // Only the leader knows whether a majority of the servers' clocks agree with cluster time.
     let is_leader = leader_id == Some(status.node_id);
-    let clock = if status.clock_ready || !is_leader { "" } else { " (not agreed yet)" };
+    let clock = if status.clock_ready || !is_leader { "" } else { " (not yet confirmed by a majority of the clocks)" };
     let is_halt_unknown = status.secondary.as_ref().is_some_and(|secondary| secondary.halt_unknown);
     let issuing = match (&status.halted, status.ca.as_ref().is_some_and(|ca| ca.initialized)) {
         (true, _) => "halted",
         (false, true) if is_halt_unknown => {
-            "stopped until this datacenter reaches the primary again, which may have halted it"
+            "stopped until this datacenter reconnects to the primary, which may have halted issuance"
         }
-        // What nobody records is not handed out.
-        (false, true) if leader_id.is_none() => "stopped until there is a leader",
+        // A certificate is released only after its record is committed, which requires a leader.
+        (false, true) if leader_id.is_none() => "stopped until a leader is elected",
         (false, true) => "on",
-        (false, false) => "not yet: the CA is not initialised",
+        (false, false) => "not started: the CA is not initialized yet",
     };
     output.facts([
         ("Datacenter", Some(status.datacenter.clone())),
@@ -57,11 +57,11 @@ fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
         ("Secondary", status.secondary.as_ref().map(federation::independence)),
         ("Global tokens", status.secondary.as_ref().map(federation::honours)),
         (
-            "Primary unheard",
+            "Halt staleness",
             status.secondary.as_ref().filter(|it| !it.halt_staleness_max.is_empty()).map(federation::issues),
         ),
         ("Leader", Some(leader)),
-        ("Asked server", Some(format!("{} (id {}, {})", status.node_name, status.node_id, status.role))),
+        ("Queried server", Some(format!("{} (id {}, {})", status.node_name, status.node_id, status.role))),
         ("Term", Some(status.term.to_string())),
         (
             "Log",
@@ -72,7 +72,7 @@ fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
         ),
         ("Snapshot", Some(transfers(&status.snapshot_transfers)).filter(|text| !text.is_empty())),
         ("Feature level", status.upgrade.as_ref().map(upgrade::describe)),
-        ("Log time", Some(format!("{}{clock}", status.log_time)).filter(|time| !time.is_empty())),
+        ("Cluster time", Some(format!("{}{clock}", status.log_time)).filter(|time| !time.is_empty())),
         ("Issuing", Some(issuing.into())),
         ("Bundle", status.bundle.as_ref().map(bundle)),
         (
@@ -82,7 +82,7 @@ fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
                 status.issuance_count, status.issuance_live, status.current_leaves
             )),
         ),
-        ("Issuance head", Some(status.issuance_head.clone()).filter(|head| !head.is_empty())),
+        ("Issuance log head", Some(status.issuance_head.clone()).filter(|head| !head.is_empty())),
     ])?;
     output.line("")?;
     members::print(&status.members, output)?;
@@ -96,24 +96,24 @@ fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
     Ok(())
 }
 
-/// How far the snapshots are that are on their way.
+/// Describes the progress of the snapshot transfers in flight.
 fn transfers(all: &[SnapshotTransfer]) -> String {
     let texts = all.iter().map(|transfer| {
         let SnapshotTransfer { from_node, to_node, last_index, bytes, bytes_total, seconds } = transfer;
         let total = bytes_total.map(|total| format!(" of {}", mebibytes(total))).unwrap_or_default();
         let moved = mebibytes(*bytes);
-        format!("on its way from {from_node} to {to_node}: {moved}{total} MiB in {seconds} s, up to index {last_index}")
+        format!("transferring from {from_node} to {to_node}: {moved}{total} MiB in {seconds} s, up to index {last_index}")
     });
     texts.collect::<Vec<_>>().join("; ")
 }
 
-/// With one digit after the point.
+/// Formats a byte count in MiB, with one decimal place.
 fn mebibytes(bytes: u64) -> String {
     let tenths = bytes.saturating_mul(10) >> 20;
     format!("{}.{}", tenths / 10, tenths % 10)
 }
 
-/// Whether every agent has the newest roots, as far as the servers have said.
+/// Describes whether every agent has acknowledged the latest trust bundle, according to the servers' reports.
 fn bundle(bundle: &BundleStatus) -> String {
     let waits = bundle.servers.iter().filter(|server| server.acknowledged != Some(bundle.revision));
     let waits: Vec<&str> = waits.map(|server| server.node_name.as_str()).collect();
@@ -136,7 +136,7 @@ fn print_ca(ca: &CaSummary, output: &mut Output<'_>) -> Result<(), CliError> {
     match &ca.last_error {
         Some(error) if !error.is_empty() => {
             output.line("")?;
-            output.message(&format!("last error of the CA: {error}"))
+            output.message(&format!("last CA error: {error}"))
         }
         _ => Ok(()),
     }
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(transfers(&[]), "");
     }
 
-    /// What is printed beside `Snapshot` for a server's answer with these transfers.
+    /// Returns the text printed next to `Snapshot` for a status response with these transfers.
     fn printed(all: &[serde_json::Value]) -> Option<String> {
         let answer = serde_json::json!({
             "Datacenter": "dc1", "TrustDomain": "example.org", "NodeId": 1, "NodeName": "a", "Role": "leader", "Term": 2,

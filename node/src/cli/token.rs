@@ -1,4 +1,5 @@
-//! `carrack token`: one-time tokens with which one named server or the agent of one host joins the datacenter, and those that nobody has used.
+//! `carrack token`: creates, lists and deletes the one-time tokens with which a named server or agent joins the
+//! datacenter.
 
 use carrack_base::config::duration;
 use clap::Subcommand;
@@ -16,38 +17,38 @@ const JOIN_ROUTE: &str = "/v1/carrack/join-token";
 const AGENT_ROUTE: &str = "/v1/carrack/agent-token";
 const UNUSED_ROUTE: &str = "/v1/carrack/unused-tokens";
 
-/// Makes tokens for first contact.
+/// The subcommands of `carrack token`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a one-time token for one new server
+    /// Create a one-time join token for a new server
     Join {
         /// Name of the server that will join
         #[arg(long, value_name = "NAME")]
         node: String,
-        /// How long it may be used, such as 30m; default: the server's
+        /// Lifetime of the token, such as 30m; default: chosen by the server
         #[arg(long, value_name = "DURATION", value_parser = duration_text)]
         ttl: Option<String>,
     },
-    /// Make a one-time token for the agent of one host
+    /// Create a one-time join token for an agent
     Agent {
-        /// Name of the host whose agent will join; it may have an agent already
+        /// Node name of the agent that will join; if an agent already has this name, the new one replaces it
         #[arg(long, value_name = "NAME")]
         node: String,
-        /// How long it may be used, such as 30m; default: the server's
+        /// Lifetime of the token, such as 30m; default: chosen by the server
         #[arg(long, value_name = "DURATION", value_parser = duration_text)]
         ttl: Option<String>,
     },
-    /// List the unused tokens of servers, datacenters and agents
+    /// List unused join tokens for servers, agents and datacenters
     List,
-    /// Delete an unused token: joining with it fails from then on
+    /// Delete an unused join token so that it can no longer be used
     Delete {
-        /// Its id, as `carrack token list` shows it
+        /// ID of the token, as shown by `carrack token list`
         #[arg(value_name = "ID")]
         id: String,
     },
 }
 
-/// A token that nobody has used.
+/// A join token that has not been used yet.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct UnusedToken {
@@ -58,13 +59,12 @@ struct UnusedToken {
     expires_at: String,
 }
 
-/// Checks a span of time and keeps it as text, as Consul's API takes it.
+/// Validates a duration and returns it as text, which is the form that the Consul-compatible API expects.
 pub fn duration_text(text: &str) -> Result<String, duration::BadDuration> {
     duration::parse(text).map(|_| text.to_owned())
 }
 
 impl TokenCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Join { node, ttl } => make(JOIN_ROUTE, node, ttl.as_ref(), client, output).await,
@@ -82,14 +82,14 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     }
     let tokens: Vec<UnusedToken> = client.typed(UNUSED_ROUTE, &answer)?;
     let rows = tokens.into_iter().map(|token| [token.id, token.kind, token.name, token.expires_at]);
-    output.table(["ID", "Kind", "For", "Good until"], rows)
+    output.table(["ID", "Kind", "For", "Valid until"], rows)
 }
 
 async fn delete(id: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.delete(&format!("{UNUSED_ROUTE}/{}", segment(id))).await?;
     match output.format() {
         Format::Json => output.json(&json!({ "ID": id })),
-        Format::Table => output.line("The token is deleted: joining with it fails from now on."),
+        Format::Table => output.line("The token is deleted and can no longer be used to join."),
     }
 }
 
@@ -110,12 +110,12 @@ async fn make(
     }
     let token: JoinToken = client.typed(route, &answer)?;
     let (what, place) = match route {
-        JOIN_ROUTE => ("A join token", "On the new server"),
-        _ => ("An agent token", "On that host"),
+        JOIN_ROUTE => ("A join token", "Run this on the new server"),
+        _ => ("An agent token", "Run this on the agent's host"),
     };
-    output.line(&format!("{what} for {}, good once, until {}:", token.node_name, token.expires_at))?;
+    output.line(&format!("{what} for {}, valid for one use until {}:", token.node_name, token.expires_at))?;
     output.line(&format!("\n{}\n", visible(&token.token)))?;
     output.line(&format!("{place}, with its own data directory:"))?;
     output.line(&format!("\n{}", visible(&token.command)))?;
-    token.warning.iter().try_for_each(|warning| output.line(&format!("\nCareful: {}.", visible(warning))))
+    token.warning.iter().try_for_each(|warning| output.line(&format!("\nWarning: {}.", visible(warning))))
 }

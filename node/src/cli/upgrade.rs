@@ -1,4 +1,4 @@
-//! `carrack upgrade status|finish`: the feature level that the servers of a datacenter share.
+//! `carrack upgrade status|finish`: shows and raises the datacenter's feature level after a rolling upgrade.
 
 use carrack_api::http::bodies::status::UpgradeStatus;
 use clap::Subcommand;
@@ -11,17 +11,16 @@ use super::{
 
 const ROUTE: &str = "/v1/carrack/upgrade";
 
-/// Shows and ends an upgrade of the datacenter's servers.
+/// The subcommands of `carrack upgrade`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// Show the feature level, and which servers run an older carrack
+    /// Show the datacenter's feature level, and which servers still run an older release
     Status,
-    /// Raise the feature level: new features become available, and no server can return to the previous release
+    /// Raise the feature level to enable new features. Afterwards, servers cannot be downgraded to the previous release
     Finish,
 }
 
 impl UpgradeCommand {
-    /// Runs the command.
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let (route, answer) = match self {
             Self::Status => (ROUTE.to_owned(), client.read(ROUTE, &[]).await?),
@@ -39,22 +38,22 @@ impl UpgradeCommand {
     }
 }
 
-/// The upgrade in a sentence, with what to do next.
+/// Describes the feature level and the upgrade's status in one line, including the next step.
 pub fn describe(upgrade: &UpgradeStatus) -> String {
     let UpgradeStatus { feature_level: level, newest_feature_level: newest, .. } = upgrade;
     if !upgrade.older_servers.is_empty() {
         let older = upgrade.older_servers.iter();
         let older: Vec<String> =
-            older.map(|server| format!("{} supports {}", server.node_name, server.feature_level)).collect();
+            older.map(|server| format!("server {} supports only level {}", server.node_name, server.feature_level)).collect();
         return format!(
-            "{level}; an upgrade to {newest} is under way: {}; install a newer carrack there, then run `carrack upgrade finish`",
+            "{level}; an upgrade to level {newest} is in progress: {}; install the new release on those servers, then run `carrack upgrade finish`",
             older.join(", ")
         );
     }
     match upgrade.can_finish {
         true => format!(
-            "{level}; every server supports {newest}: `carrack upgrade finish` raises it, and ends the way back"
+            "{level}; every server supports level {newest}: `carrack upgrade finish` raises it, after which servers cannot be downgraded"
         ),
-        false => format!("{level}; no upgrade is under way"),
+        false => format!("{level}; no upgrade is in progress"),
     }
 }

@@ -1,4 +1,5 @@
-//! Clients' requests that servers of other datacenters pass on. The client's own token is in them, and is checked here.
+//! Serves client requests that servers of other datacenters forward. Each request carries the client's own ACL token,
+//! which this datacenter checks.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::{
     rpcs::rpcs,
 };
 
-/// The service on one server.
+/// The `Calls` gRPC service, which runs forwarded requests through the HTTP router.
 pub struct Calls {
     edge: Arc<Edge>,
     router: Router,
@@ -33,7 +34,7 @@ impl Calls {
     }
 }
 
-/// The service, told who sends each request.
+/// Returns the service, wrapped in the interceptor that identifies the caller's datacenter.
 pub fn calls(edge: &Arc<Edge>, parts: &WanParts) -> InterceptedService<calls_server::CallsServer<Calls>, Named> {
     let server = calls_server::CallsServer::new(Calls::new(edge.clone(), parts));
     let server = server.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
@@ -53,9 +54,10 @@ impl Calls {
         let share = self.shares.of(&peer.datacenter);
         let _place = share.call()?;
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;
-        log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "a request is passed on");
+        log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "received a forwarded request");
         let answer = http::forwarding::inbound::answer_forwarded(&self.edge, &self.router, forwarded);
-        // As on the HTTP ports: what is under way has a moment, and a query that waits for a change is cut off.
+        // Shutdown works as on the HTTP ports: in-flight requests get a grace period, then blocking queries are
+        // aborted.
         let cut_off = async {
             ended(self.stopped.clone()).await;
             sleep(DRAIN_WITHIN).await;

@@ -1,4 +1,5 @@
-//! What each other datacenter may do at once. One that does too much uses up its own share, never the others'.
+//! Per-datacenter rate and concurrency limits on the WAN port. A datacenter that sends too many requests exhausts only
+//! its own quota.
 
 use std::{
     collections::BTreeMap,
@@ -13,22 +14,26 @@ use tokio::{
 };
 use tonic::Status;
 
-/// A datacenter's leader follows seven tables; while leadership moves there, the former one's streams are still open.
+/// Maximum number of open replication streams. A secondary's leader replicates seven tables, and during a leader change
+/// the previous leader's streams are still open.
 const STREAMS_MAX: usize = 32;
-/// Each signature takes about a millisecond of the root's key.
+/// Maximum number of concurrent signing requests. A signature with the root key takes about a millisecond.
 const SIGNATURES_MAX: usize = 4;
-/// Clients' requests that are passed on: each may be a blocking query, and each server there may pass on some hundred.
+/// Maximum number of concurrent forwarded client requests. Each may be a blocking query, and each server of the calling
+/// datacenter may forward a few hundred.
 const CALLS_MAX: usize = 512;
-/// A datacenter that begins wants an issuer for each of its servers within some seconds.
+/// Rate limit for signing requests. A new datacenter needs an issuer for each of its servers within a few seconds.
 const SIGNATURES_PER_SECOND: u32 = 4;
-/// A datacenter tells its addresses when they change; each time the others hear of it.
+/// Rate limit for announcements. A datacenter announces its addresses when they change, and each change is replicated
+/// to all other datacenters.
 const ANNOUNCEMENTS_PER_SECOND: u32 = 1;
-/// In a rotation it tells of each step as it is taken, and each is an entry of the log here.
+/// Rate limit for rotation progress reports. A datacenter reports each step of a root rotation, and each report becomes
+/// a Raft log entry here.
 const STANDINGS_PER_SECOND: u32 = 4;
 /// A secondary's leader sends at most four reports per second, and a former leader may still be sending.
 const REPORTS_PER_SECOND: u32 = 8;
 
-/// The share of one datacenter.
+/// The rate and concurrency limits of one calling datacenter.
 pub struct Share {
     streams: Arc<Semaphore>,
     signatures: Semaphore,
@@ -55,29 +60,29 @@ impl Default for Share {
 
 fn too_many(what: &str) -> Status {
     Status::resource_exhausted(format!(
-        "too many {what} of the datacenter that asks are open or come too fast: it is tried again later"
+        "too many {what} from the calling datacenter: its rate or concurrency limit is reached; the request will be retried later"
     ))
 }
 
 impl Share {
-    /// A place for a stream, for as long as it lasts.
+    /// Acquires a permit for a replication stream. The caller holds it until the stream closes.
     pub(crate) fn stream(&self) -> Result<OwnedSemaphorePermit, Status> {
         self.streams.clone().try_acquire_owned().map_err(|_| too_many("streams"))
     }
 
-    /// A place for a signature.
+    /// Applies the rate limit for signing requests, and acquires a permit for one.
     pub(crate) fn signature(&self) -> Result<SemaphorePermit<'_>, Status> {
         let admitted = self.signing.take(SIGNATURES_PER_SECOND, 1, Instant::now());
-        admitted.map_err(|_| too_many("requests for issuers"))?;
-        self.signatures.try_acquire().map_err(|_| too_many("requests for issuers"))
+        admitted.map_err(|_| too_many("signing requests"))?;
+        self.signatures.try_acquire().map_err(|_| too_many("signing requests"))
     }
 
-    /// A place for a client's request.
+    /// Acquires a permit for a forwarded client request.
     pub(crate) fn call(&self) -> Result<SemaphorePermit<'_>, Status> {
-        self.calls.try_acquire().map_err(|_| too_many("requests of clients"))
+        self.calls.try_acquire().map_err(|_| too_many("forwarded client requests"))
     }
 
-    /// Whether it may tell its addresses now.
+    /// Applies the rate limit for address announcements.
     pub(crate) fn announcement(&self) -> Result<(), Status> {
         let admitted = self.announcing.take(ANNOUNCEMENTS_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("announcements"))
@@ -88,23 +93,23 @@ impl Share {
         self.reporting.take(REPORTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("reports"))
     }
 
-    /// Whether it may tell now where it is with the roots.
+    /// Applies the rate limit for rotation progress reports.
     pub(crate) fn standing(&self) -> Result<(), Status> {
         let admitted = self.standing.take(STANDINGS_PER_SECOND, 1, Instant::now());
-        admitted.map_err(|_| too_many("words on where it is with the roots"))
+        admitted.map_err(|_| too_many("rotation progress reports"))
     }
 }
 
-/// The shares of all datacenters that have asked for something.
+/// The quotas of all datacenters that have sent a request.
 #[derive(Default)]
 pub struct Shares(Mutex<BTreeMap<Name, Arc<Share>>>);
 
 impl Shares {
-    /// The share of a datacenter. Who asks, the connection has shown, so that there are no more than those that are known.
+    /// Returns the quota of a datacenter. The name is authenticated by mTLS, so only known datacenters get an entry.
     pub fn of(&self, datacenter: &Name) -> Arc<Share> {
         let mut shares = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if shares.len() >= 2 * DATACENTERS_MAX {
-            // Those of datacenters that were removed meanwhile.
+            // Evict the quotas that are not in use, such as those of removed datacenters.
             shares.retain(|_, share| Arc::strong_count(share) > 1);
         }
         shares.entry(datacenter.clone()).or_default().clone()

@@ -13,13 +13,13 @@ use crate::{
     rpcs::rpcs,
 };
 
-/// The service on one server.
+/// The `Reports` gRPC service, which exchanges status reports between datacenters.
 pub struct Reports {
     context: Arc<Context>,
     shares: Arc<Shares>,
 }
 
-/// The service, with the interceptor that identifies the caller's datacenter.
+/// Returns the service, wrapped in the interceptor that identifies the caller's datacenter.
 pub fn reports(edge: &Edge, parts: &WanParts) -> InterceptedService<reports_server::ReportsServer<Reports>, Named> {
     let server =
         reports_server::ReportsServer::new(Reports { context: http::context_of(edge), shares: parts.shares.clone() });

@@ -1,4 +1,4 @@
-//! A followed table as a stream of messages.
+//! Streams the changes of a replicated table to a secondary datacenter as gRPC messages.
 
 use std::pin::Pin;
 
@@ -10,7 +10,8 @@ use tonic::Status;
 
 use super::{ended, stopping};
 
-/// The messages of a stream, which keeps its place among the followers while it lasts: until this server stops.
+/// Converts table changes to gRPC messages. The stream holds the caller's quota permit while it is open, and closes
+/// when this server shuts down.
 pub(super) fn responses(
     heard: impl Stream<Item = Result<Heard, PrimaryError>> + Send + 'static,
     place: OwnedSemaphorePermit,

@@ -20,33 +20,34 @@ use crate::cli::{
 };
 
 const KUBERNETES: &str = "kubernetes";
-/// The longest setting in a table.
+/// Maximum length of a setting that table output prints in full.
 const SETTING_BYTES_SHOWN: usize = 200;
 const METHODS: &str = "/v1/acl/auth-methods";
-/// The two sources of the reviewer token, which exclude each other.
+/// The two mutually exclusive settings that supply the token for Kubernetes TokenReview requests.
 const REVIEWER_TOKEN_KEYS: [&str; 2] = ["ServiceAccountJWT", "ServiceAccountJWTFile"];
 
-/// Auth methods.
+/// The subcommands of `carrack acl auth-method`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MethodCommand {
-    /// Create an auth method, or replace the one of this name except for its namespace rules
+    /// Create an auth method. An existing method with the same name is replaced, but keeps its namespace rules
     Create {
-        /// Its name: workloads log in with it
+        /// Name of the auth method, which workloads specify when they log in
         #[arg(long)]
         name: String,
-        /// `kubernetes` has a cluster review service account tokens; `jwt` verifies tokens that any platform has signed
+        /// Type of the auth method: `kubernetes` verifies service account tokens with the cluster's TokenReview API;
+        /// `jwt` verifies signed JWTs from any platform
         #[arg(long = "type", default_value = "jwt")]
         kind: String,
-        /// Its settings
+        /// Settings of the auth method
         #[command(flatten)]
         settings: MethodArgs,
     },
-    /// Change an auth method, and keep every setting that is not given
+    /// Update an auth method. Settings that you do not specify keep their values
     Update {
-        /// Its name
+        /// Name of the auth method
         #[arg(value_name = "NAME", required_unless_present = "name_flag")]
         name: Option<String>,
-        /// Its name, as in `create`
+        /// Name of the auth method, as a flag instead of the positional argument
         #[arg(long = "name", value_name = "NAME", conflicts_with = "name")]
         name_flag: Option<String>,
         /// The settings to change
@@ -55,15 +56,15 @@ pub enum MethodCommand {
     },
     /// Show an auth method
     Read {
-        /// Its name
+        /// Name of the auth method
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// List the auth methods
+    /// List auth methods
     List,
-    /// Delete an auth method and the tokens of its logins
+    /// Delete an auth method and all tokens created by logging in with it
     Delete {
-        /// Its name
+        /// Name of the auth method
         #[arg(value_name = "NAME")]
         name: String,
     },
@@ -72,23 +73,25 @@ pub enum MethodCommand {
 /// The settings of an auth method.
 #[derive(Clone, Debug, Args)]
 pub struct MethodArgs {
-    /// File with its settings in JSON, such as JWKSURL and ClaimMappings; `update` merges them by key, and null removes a key
+    /// JSON file with the method's settings, such as JWKSURL and ClaimMappings; `update` merges them by key, and null
+    /// removes a key
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Address and credentials of a Kubernetes API server
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// File with public keys of the platform: PEM, or a key set (JWKS); may be given several times
+    /// File with the public keys that verify the platform's JWTs, as PEM or JWKS; can be repeated
     #[arg(long, value_name = "FILE")]
     keys: Vec<PathBuf>,
-    /// A note for people
+    /// Human-readable description
     #[arg(long)]
     description: Option<String>,
-    /// How long a login lasts; default, or with 0s: as long as its workload renews its leaf
+    /// Lifetime of the tokens created by logins; by default, or with 0s, a token stays valid while its workload keeps
+    /// renewing its certificate
     #[arg(long, value_name = "DURATION", value_parser = duration_text)]
     max_token_ttl: Option<String>,
-    /// Put logins that match SELECTOR in NAMESPACE, such as 'billing=serviceaccount.namespace == billing'; may be given several times, and
-    /// the first match wins. Replaces all existing namespace rules
+    /// Assign logins that match SELECTOR to NAMESPACE, such as 'billing=serviceaccount.namespace == billing'; can be
+    /// repeated, and the first match wins. Replaces all existing namespace rules
     #[arg(long, value_name = "NAMESPACE[=SELECTOR]", value_parser = NamespaceRule::from_flag)]
     namespace_rule: Vec<NamespaceRule>,
     /// Remove all namespace rules
@@ -97,7 +100,7 @@ pub struct MethodArgs {
 }
 
 impl MethodArgs {
-    /// The fields of the HTTP API that the flags set. `Config` is always present.
+    /// Returns the HTTP API fields that the flags set. `Config` is always present.
     fn to_fields(&self) -> Result<Value, CliError> {
         let mut config = self.config.as_deref().map_or_else(|| Ok(json!({})), settings)?;
         self.cluster.add_to(&mut config)?;
@@ -127,7 +130,7 @@ struct NamespaceRule {
 impl NamespaceRule {
     fn from_flag(text: &str) -> Result<Self, &'static str> {
         let (namespace, selector) = text.split_once('=').unwrap_or((text, ""));
-        // A bare selector also contains `=`.
+        // Reject a selector that was passed without a namespace. Its `==` or `!=` also contains `=`.
         if namespace.trim().is_empty() || selector.starts_with('=') || namespace.trim().contains([' ', '!']) {
             return Err(
                 "expected NAMESPACE or NAMESPACE=SELECTOR, for example 'billing=serviceaccount.namespace == billing'",
@@ -142,16 +145,17 @@ impl NamespaceRule {
     }
 }
 
-/// Connection settings for the Kubernetes API server. A server that runs in one of the cluster's pods needs none of them.
+/// Connection settings for the Kubernetes API server. None are needed if the carrack server runs in a pod of that
+/// cluster.
 #[derive(Clone, Debug, Args)]
 struct ClusterArgs {
-    /// The API server: a host, host:port or URL
+    /// Address of the Kubernetes API server: a host, host:port or URL
     #[arg(long, value_name = "ADDRESS")]
     kubernetes_host: Option<String>,
-    /// File with the CA of the API server
+    /// File with the CA certificate of the Kubernetes API server
     #[arg(long, value_name = "FILE")]
     kubernetes_ca_cert: Option<PathBuf>,
-    /// File with the token of a service account that may create tokenreviews and get serviceaccounts
+    /// File with the token of a service account that is allowed to create tokenreviews and get serviceaccounts
     #[arg(long, value_name = "FILE")]
     kubernetes_service_account_jwt: Option<PathBuf>,
 }
@@ -195,10 +199,10 @@ fn method_route(name: &str) -> String {
 fn settings(path: &Path) -> Result<Value, CliError> {
     let text = files::text(path)?;
     let settings = serde_json::from_str::<serde_json::Map<_, _>>(&text).map_err(|error| {
-        let what = format!("the settings in {} are no JSON object: {error}", path.display());
-        CliError::usage(what, "write them as Consul has them, such as {\"JWKSURL\": \"https://...\"}")
+        let what = format!("the settings in {} are not a JSON object: {error}", path.display());
+        CliError::usage(what, "use Consul's format for auth method settings, such as {\"JWKSURL\": \"https://...\"}")
     })?;
-    // Public keys are lists and CA certificates are strings. No setting may contain a private key.
+    // No setting may contain a private key. Check lists (public keys) as well as strings (CA certificates).
     let texts = settings.values().flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
     texts.filter_map(Value::as_str).try_for_each(|text| files::check_public(path, text))?;
     Ok(Value::Object(settings))
@@ -223,7 +227,7 @@ impl MethodCommand {
         match self {
             Self::Create { name, kind, settings } => create(name, kind, settings, client, output).await,
             Self::Update { name, name_flag, settings } => {
-                // The parser requires exactly one of the two.
+                // clap requires exactly one of the positional name and `--name`.
                 let name = name.as_deref().or(name_flag.as_deref()).unwrap_or_default();
                 update(name, settings, client, output).await
             }
@@ -239,7 +243,7 @@ impl MethodCommand {
             }
             Self::Delete { name } => {
                 let route = method_route(name);
-                // The route deletes what is not there too.
+                // Read first to report a missing method, because the delete route succeeds even if it does not exist.
                 client.read(&route, &[]).await?;
                 client.delete(&route).await?;
                 deleted("auth method", name, output)
@@ -259,7 +263,7 @@ async fn create(
     (body["Name"], body["Type"]) = (json!(name), json!(kind));
     let former = match client.read(&method_route(name), &[]).await {
         Ok(former) => former,
-        // If the name or the token is the problem, the write fails too and its error is the relevant one.
+        // If the name or the token is invalid, the write below also fails and reports the more relevant error.
         Err(CliError::Refused { status: 400 | 403 | 404, .. }) => Value::Null,
         Err(error) => return Err(error),
     };
@@ -272,8 +276,7 @@ async fn create(
     let dropped = dropped_settings(&former, &body);
     if !dropped.is_empty() {
         output.note(&format!(
-            "replacing the auth method dropped these settings: {}; `carrack acl auth-method update` keeps the settings that are \
-             not given",
+            "replacing the auth method dropped these settings: {}; use `carrack acl auth-method update` to keep the settings that you do not specify",
             dropped.join(", ")
         ));
     }
@@ -312,12 +315,13 @@ fn has_key(object: &Value, key: &str) -> bool {
     entries(object).any(|(other, _)| is_same_key(key, other))
 }
 
-/// Whether a value differs from the zero values that Go clients send for absent settings.
+/// Returns whether a value differs from the zero values that Go clients send for absent settings.
 fn is_set(value: &Value) -> bool {
     ![Value::Null, json!(""), json!(false), json!(0), json!([]), json!({})].contains(value)
 }
 
-/// Replaces the keys of `former` that `changes` has. A null removes its key, and a new reviewer token replaces the other source.
+/// Merges `changes` into `former` by key. A null removes its key. Setting one of [`REVIEWER_TOKEN_KEYS`] removes the
+/// other.
 fn merge_config(former: &Value, changes: &Value) -> Value {
     let is_token_key = |key: &str| REVIEWER_TOKEN_KEYS.iter().any(|name| is_same_key(key, name));
     let sets_token = entries(changes).any(|(key, value)| is_token_key(key) && is_set(value));
@@ -327,7 +331,7 @@ fn merge_config(former: &Value, changes: &Value) -> Value {
     Value::Object(merged.map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>())
 }
 
-/// Names the settings of `former` that `replacement` does not mention.
+/// Returns the names of the settings in `former` that `replacement` omits.
 fn dropped_settings<'a>(former: &'a Value, replacement: &Value) -> Vec<&'a str> {
     let fields = ["DisplayName", "Description", "MaxTokenTTL"].into_iter();
     let fields = fields.filter(|field| is_set(&former[*field]) && !has_key(replacement, field));
@@ -345,7 +349,7 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
     // The reviewer token is hidden because it is a secret. Certificates and keys are hidden because they are long.
     let shown = |name: &str, value: &Value| match value.to_string() {
         text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
-            format!("{} characters, which `--format json` prints", text.len())
+            format!("{} characters (use `--format json` to show them)", text.len())
         }
         text => text,
     };

@@ -17,69 +17,72 @@ use crate::cli::{
     output::{Fact, Format, Output, or_dash},
 };
 
-/// Binding rules.
+/// The subcommands of `carrack acl binding-rule`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum RuleCommand {
-    /// Make a binding rule
+    /// Create a binding rule
     Create {
         /// Name of the auth method
         #[arg(long, value_name = "NAME")]
         method: String,
-        /// What it says
+        /// Fields of the binding rule
         #[command(flatten)]
         rule: RuleArgs,
     },
-    /// Change a binding rule: given values replace the present ones, the rest stays
+    /// Update a binding rule. Fields that you do not specify keep their values
     Update {
-        /// Its id
+        /// ID of the binding rule
         #[arg(value_name = "ID")]
         id: String,
-        /// What it says
+        /// Fields of the binding rule
         #[command(flatten)]
         rule: RuleArgs,
     },
-    /// Show what the token of a login could do, and why a rule does not apply
+    /// Simulate a login: show what each binding rule would grant, or why it does not apply
     Test(TestArgs),
-    /// List the binding rules
+    /// List binding rules
     List,
-    /// Delete a binding rule: tokens of earlier logins stay until they expire
+    /// Delete a binding rule. Tokens from earlier logins stay valid until they expire
     Delete {
-        /// Its id
+        /// ID of the binding rule
         #[arg(value_name = "ID")]
         id: String,
     },
 }
 
-/// What a binding rule says.
+/// The flags that set the fields of a binding rule.
 #[derive(Clone, Debug, Args)]
 pub struct RuleArgs {
-    /// What a login gets: service, node, role or policy
+    /// Type of binding that a matching login receives: service, node, role or policy
     #[arg(long, value_name = "TYPE")]
     bind_type: Option<String>,
-    /// Name to bind, such as '${value.account}'; with --namespace, a name without a namespace belongs to that one
+    /// Name of the service, node, role or policy to bind, such as '${value.account}'; with --namespace, an unqualified
+    /// name is placed in that namespace
     #[arg(long, value_name = "NAME")]
     bind_name: Option<String>,
-    /// Which logins, such as 'value.namespace == shop'; default: all
+    /// Expression that selects the logins to which the rule applies, such as 'value.namespace == shop'; default: all
+    /// logins
     #[arg(long, value_name = "EXPRESSION")]
     selector: Option<String>,
-    /// A note for people
+    /// Human-readable description
     #[arg(long)]
     description: Option<String>,
 }
 
-/// Whose login is looked at.
+/// The arguments of `carrack acl binding-rule test`.
 #[derive(Clone, Debug, Args)]
 pub struct TestArgs {
-    /// What a workload shows
+    /// Auth method and bearer token of the workload
     #[command(flatten)]
     shown: ShownArgs,
-    /// What a token would prove, in its place: such as serviceaccount.namespace=shop serviceaccount.name=web
+    /// Identity attributes to test instead of a bearer token, such as serviceaccount.namespace=shop
+    /// serviceaccount.name=web
     #[arg(long, value_name = "NAME=TEXT", num_args = 1.., value_parser = attribute, conflicts_with = "bearer_token_file")]
     attributes: Vec<(String, String)>,
 }
 
 fn attribute(text: &str) -> Result<(String, String), &'static str> {
-    let (name, text) = text.split_once('=').ok_or("write NAME=TEXT, such as serviceaccount.name=web")?;
+    let (name, text) = text.split_once('=').ok_or("expected NAME=TEXT, for example serviceaccount.name=web")?;
     Ok((name.into(), text.into()))
 }
 
@@ -91,7 +94,7 @@ impl TestArgs {
         let mut attributes = json!({});
         for (name, text) in &self.attributes {
             match name.starts_with("list.") {
-                // Given once for each of its elements.
+                // A list attribute is repeated once for each element.
                 true => match attributes[name].as_array_mut() {
                     Some(texts) => texts.push(json!(text)),
                     None => attributes[name] = json!([text]),
@@ -103,18 +106,18 @@ impl TestArgs {
     }
 }
 
-/// What a workload shows.
+/// The credentials that a workload presents to log in: an auth method and a bearer token.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShownArgs {
     /// Name of the auth method
     #[arg(long, value_name = "NAME")]
     pub(crate) method: String,
-    /// File with what the platform has signed for the workload
+    /// File with the workload's bearer token, a JWT signed by its platform
     #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN)]
     pub(crate) bearer_token_file: PathBuf,
 }
 
-/// Where Kubernetes puts the token of a pod's service account.
+/// The path at which Kubernetes mounts a pod's service account token.
 pub(crate) const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 impl ShownArgs {
@@ -161,7 +164,8 @@ fn rule_route(id: &str) -> String {
 }
 
 impl RuleArgs {
-    /// The fields to write. A rule belongs to no namespace, so the selected namespace becomes part of its bind name.
+    /// Returns the JSON fields to write. Binding rules are not namespaced, so the selected namespace becomes part of
+    /// the bind name.
     fn changes(&self, selection: &NamespaceSelection) -> Result<Vec<(&'static str, Value)>, CliError> {
         let is_node = self.bind_type.as_deref() == Some("node");
         if let Some(namespace) = selection.non_default().filter(|_| is_node) {
@@ -172,7 +176,8 @@ impl RuleArgs {
         }
         let bind_name = match &self.bind_name {
             Some(name) if !is_node && !name.is_empty() && !name.contains('/') => {
-                // In `default` the name stays bare, because the auth method may map each login to its own namespace.
+                // In the `default` namespace the name stays unqualified, because the auth method may map each login to
+                // its own namespace.
                 let namespace = selection.single()?.filter(|namespace| !namespace.is_default());
                 Some(namespace.map_or_else(|| name.clone(), |namespace| format!("{namespace}/{name}")))
             }
@@ -188,7 +193,8 @@ impl RuleArgs {
     }
 }
 
-/// Whether a rule binds a name in the selected namespace. A rule that takes its namespace from a variable can bind in any.
+/// Returns whether a rule binds a name in the selected namespace. A rule that takes its namespace from a variable
+/// matches every namespace.
 fn is_rule_listed(rule: &Value, client: &Client) -> bool {
     let name = rule["BindName"].as_str().unwrap_or_default();
     name.split_once('/').is_some_and(|(namespace, _)| namespace.contains("${")) || is_listed(name, client)
@@ -205,7 +211,7 @@ async fn check_rule(route: &str, client: &Client) -> Result<(), CliError> {
 
 impl RuleCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        // The binding-rule routes refuse a namespace.
+        // The binding-rule routes reject requests that specify a namespace.
         let (selection, client) = (client.selection(), &client.unscoped());
         match self {
             Self::Create { method, rule } => {
@@ -240,7 +246,7 @@ impl RuleCommand {
             }
             Self::Delete { id } => {
                 let route = rule_route(id);
-                // The route deletes what is not there too.
+                // Check that the rule exists, because the delete route succeeds even if it does not.
                 check_rule(&route, client).await?;
                 client.delete(&route).await?;
                 deleted("binding rule", id, output)
@@ -279,5 +285,5 @@ async fn test(asked: &TestArgs, client: &Client, output: &mut Output<'_>) -> Res
     output.facts([Fact::list("Proven", lines), Fact::new("Note", tested.note)])?;
     output.line("")?;
     let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.gives), or_dash(rule.why_not)]);
-    output.table(["Rule", "Gives", "Why not"], rows)
+    output.table(["Rule", "Gives", "Reason not applied"], rows)
 }

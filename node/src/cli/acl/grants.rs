@@ -1,4 +1,4 @@
-//! What tokens and roles are given alike: policies, and services and nodes that they may be.
+//! The flags and output formatting that ACL tokens and roles share: policies, service identities and node identities.
 
 use carrack_authority::spiffe::{Name, SpiffeError};
 use clap::Args;
@@ -11,28 +11,28 @@ use crate::cli::{
     namespace::scope::{ServiceArg, Spelling},
 };
 
-/// What a token or a role may do.
+/// The flags that grant permissions to a token or role.
 #[derive(Clone, Debug, Args)]
 pub struct GrantArgs {
-    /// Name of a policy; may be given several times
+    /// Name of a policy to attach; can be repeated
     #[arg(long = "policy", value_name = "NAME")]
     pub policies: Vec<String>,
-    /// A service that it may be, as NAME or NAME:DC,DC; may be given several times
+    /// Service identity to grant, as NAME, or as NAME:DC,DC to limit it to those datacenters; can be repeated
     #[arg(long = "service-identity", value_name = "NAME", value_parser = service_identity)]
     pub service_identities: Vec<ServiceIdentityArg>,
-    /// A node that it may be, as NAME:DC; may be given several times
+    /// Node identity to grant, as NAME:DC; can be repeated
     #[arg(long = "node-identity", value_name = "NAME:DC", value_parser = node_identity)]
     pub node_identities: Vec<NodeIdentityArg>,
 }
 
-/// A service and the datacenters in which a token may be it.
+/// A parsed `--service-identity`: a service and the datacenters in which the identity is valid.
 #[derive(Clone, Debug)]
 pub struct ServiceIdentityArg {
     service: ServiceArg,
     datacenters: Vec<String>,
 }
 
-/// A node and its datacenter.
+/// A parsed `--node-identity`: a node and its datacenter.
 #[derive(Clone, Debug)]
 pub struct NodeIdentityArg {
     node: Name,
@@ -47,13 +47,13 @@ fn service_identity(text: &str) -> Result<ServiceIdentityArg, SpiffeError> {
 }
 
 fn node_identity(text: &str) -> Result<NodeIdentityArg, String> {
-    let (node, datacenter) = text.split_once(':').ok_or("write NAME:DC, the node and its datacenter")?;
+    let (node, datacenter) = text.split_once(':').ok_or("expected NAME:DC, a node name and its datacenter")?;
     let name = |what, text| Name::parse(what, text).map_err(|error| error.to_string());
     Ok(NodeIdentityArg { node: name("node", node)?, datacenter: name("datacenter", datacenter)? })
 }
 
 impl GrantArgs {
-    /// The fields of what was given.
+    /// Returns the JSON fields for the flags that the user passed.
     pub(crate) fn changes(&self) -> Vec<(&'static str, Value)> {
         let services = self.service_identities.iter();
         let services =
@@ -69,15 +69,15 @@ impl GrantArgs {
     }
 }
 
-/// Links to what has these names.
+/// Builds a JSON list of links that refer to policies or roles by name.
 pub(crate) fn by_name(names: &[String]) -> Value {
     names.iter().map(|name| json!({ "Name": name })).collect()
 }
 
-/// Writes a record back with other values in some of its fields.
+/// Reads the record at `route`, replaces the given fields, and writes the record back.
 pub(crate) async fn change(client: &Client, route: &str, changes: Vec<(&str, Value)>) -> Result<Value, CliError> {
     if changes.is_empty() {
-        return Err(CliError::usage("there is nothing to change", "say what: `--help` lists it"));
+        return Err(CliError::usage("there is nothing to change", "pass at least one flag to update; `--help` lists them"));
     }
     let mut record = client.read(route, &[]).await?;
     for (field, value) in changes {
@@ -86,7 +86,7 @@ pub(crate) async fn change(client: &Client, route: &str, changes: Vec<(&str, Val
     client.write(route, &record).await
 }
 
-/// The names that links show, else their ids.
+/// Returns the name of each linked policy or role, or its ID if the link has no name.
 pub(crate) fn link_names(links: Option<&[AclLink]>) -> Vec<String> {
     let links = links.unwrap_or_default().iter();
     links.map(|link| if link.name.is_empty() { link.id.clone() } else { link.name.clone() }).collect()
@@ -108,7 +108,7 @@ pub(crate) fn services(
     identities.unwrap_or_default().iter().map(text).collect()
 }
 
-/// The nodes, as people read them.
+/// Formats the node identities of a token or role.
 pub(crate) fn nodes(identities: Option<&[AclNodeIdentity]>) -> Vec<String> {
     let identities = identities.unwrap_or_default().iter();
     identities.map(|identity| format!("{} in {}", identity.node_name, identity.datacenter)).collect()

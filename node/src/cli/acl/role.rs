@@ -1,4 +1,4 @@
-//! `carrack acl role`: policies and identities that many tokens share.
+//! `carrack acl role`: manages roles, which are sets of policies and identities shared by many tokens.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -16,47 +16,47 @@ use crate::cli::{
     output::{Fact, Format, Output, or_dash},
 };
 
-/// Roles.
+/// The subcommands of `carrack acl role`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum RoleCommand {
-    /// Make a role
+    /// Create a role
     Create {
-        /// Its name
+        /// Name of the role
         #[arg(long)]
         name: String,
-        /// A note for people
+        /// Human-readable description
         #[arg(long, default_value = "")]
         description: String,
-        /// What its tokens may do.
+        /// The policies and identities of the role.
         #[command(flatten)]
         grants: GrantArgs,
     },
     /// Show a role
     Read {
-        /// Name or id
+        /// Name or ID of the role
         #[arg(value_name = "ROLE")]
         role: String,
     },
-    /// Change a role, and what all of its tokens may do: given values replace the present ones, the rest stays
+    /// Update a role, which affects every token that has it. Fields that you do not specify keep their values
     Update {
-        /// Name or id
+        /// Name or ID of the role
         #[arg(value_name = "ROLE")]
         role: String,
-        /// Another name
+        /// New name of the role
         #[arg(long)]
         name: Option<String>,
-        /// A note for people
+        /// Human-readable description
         #[arg(long)]
         description: Option<String>,
-        /// What its tokens may do.
+        /// The policies and identities of the role.
         #[command(flatten)]
         grants: GrantArgs,
     },
-    /// List the roles
+    /// List roles
     List,
-    /// Delete a role: its tokens lose the rights that it gave
+    /// Delete a role. Tokens that have it lose the permissions that it granted
     Delete {
-        /// Name or id
+        /// Name or ID of the role
         #[arg(value_name = "ROLE")]
         role: String,
     },
@@ -100,7 +100,7 @@ fn by_name_or_id(role: &str) -> String {
     }
 }
 
-/// Consul writes and deletes by id only.
+/// Looks up a role and returns its route by ID. The API, like Consul's, updates and deletes roles only by ID.
 async fn by_id(role: &str, client: &Client) -> Result<String, CliError> {
     let route = by_name_or_id(role);
     let found: AclRole = client.typed(&route, &client.read(&route, &[]).await?)?;

@@ -1,4 +1,5 @@
-//! `carrack ca csr` and `carrack ca import`: a root whose certificate a company's own CA signs.
+//! `carrack ca csr` and `carrack ca import`: the signing ceremony for a root whose certificate is signed by a company's
+//! own CA.
 
 use std::path::{Path, PathBuf};
 
@@ -18,33 +19,34 @@ use crate::cli::{
 const REQUEST: &str = "/v1/carrack/ca/root-request";
 const ROOT_CERTIFICATE: &str = "/v1/carrack/ca/root-certificate";
 
-/// The request for a root's certificate.
+/// The arguments of `carrack ca csr`.
 #[derive(Args, Clone, Debug)]
 pub struct CsrArguments {
-    /// Where the key lies, if not on the servers: Provider=pkcs11 and its settings, as for `carrack ca config`
+    /// Settings for generating the key in an HSM instead of on the servers: Provider=pkcs11 and its settings, as for
+    /// `carrack ca config`
     #[arg(value_name = "KEY=VALUE", value_parser = key_value)]
     settings: Vec<(String, String)>,
-    /// The key of the root: ec-p256, ec-p384, rsa-2048, rsa-4096, ed25519; default: as configured
+    /// Key type of the root: ec-p256, ec-p384, rsa-2048, rsa-4096 or ed25519; default: the type in the CA configuration
     #[arg(long, value_name = "TYPE")]
     key_type: Option<String>,
-    /// Where to write the request
+    /// File to write the CSR to
     #[arg(long, value_name = "FILE", default_value = "carrack-root.csr")]
     out: PathBuf,
-    /// Discard the request that waits, and its key
+    /// Discard the pending CSR and its key. A key in an HSM must be deleted separately
     #[arg(long, conflicts_with_all = ["settings", "key_type", "out"])]
     discard: bool,
 }
 
-/// The certificate of a requested root.
+/// The arguments of `carrack ca import`.
 #[derive(Args, Clone, Debug)]
 pub struct ImportArguments {
     /// The root's certificate and its chain, in any order: X.509 or PKCS#7 (.p7b) files, as PEM, DER or base64
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Make no bridge from the active root to the new one, and take a root that cannot cross-sign its successor
+    /// Do not cross-sign the new root with the active root. Also accepts a root that cannot cross-sign its successor
     #[arg(long)]
     without_cross_signing: bool,
-    /// Check the certificates, and change nothing
+    /// Dry run: validate the certificates without importing them
     #[arg(long)]
     plan: bool,
 }
@@ -60,7 +62,7 @@ struct Requested {
     trust_domain: String,
     needed_until: String,
     requested_at: String,
-    /// An older server does not tell.
+    /// Empty if the server runs an older release.
     #[serde(default)]
     provider: String,
 }
@@ -73,17 +75,17 @@ impl Requested {
 
 /// `carrack ca csr --discard`
 async fn discard(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    // Which key it is the servers know only until then.
+    // Read the request first, because the servers forget the key ID when it is deleted.
     let requested =
         client.read(REQUEST, &[]).await.ok().and_then(|answer| client.typed::<Requested>(REQUEST, &answer).ok());
     client.delete(REQUEST).await?;
     match (output.format(), requested.filter(|requested| !requested.is_on_servers())) {
         (Format::Json, _) => output.json(&json!({ "Discarded": true })),
         (Format::Table, None) => {
-            output.line("The request is discarded, and its key with it: a certificate for it is worth nothing.")
+            output.line("The CSR and its private key were discarded. Any certificate signed from that CSR is unusable.")
         }
         (Format::Table, Some(Requested { key, .. })) => output.line(&format!(
-            "The request is discarded. Its key stays in the HSM, with the CKA_ID {}: delete it there with the HSM's own tools.",
+            "The CSR was discarded, but its private key is still in the HSM with the CKA_ID {}. Delete the key with the HSM's own tools.",
             visible(&key.replace(':', ""))
         )),
     }
@@ -121,7 +123,7 @@ pub(crate) async fn request(
     }
     let (path, key) = (arguments.out.display(), visible(&requested.key));
     output.line(&format!(
-        "{path} is the request for a root with the {} key {key}, made at {}.",
+        "Wrote {path}: the CSR for a root with the {} key {key}, created at {}.",
         visible(&requested.key_type),
         visible(&requested.requested_at)
     ))?;
@@ -132,15 +134,15 @@ pub(crate) async fn request(
         "  basic constraints   CA:TRUE, critical; path length 2 or more, or none",
         "  key usage           keyCertSign and cRLSign, critical; no extended key usage",
         &format!(
-            "  names               the subject of the request; spiffe://{trust_domain} as URI, or no alternative name"
+            "  names               the subject from the CSR; spiffe://{trust_domain} as a URI SAN, or no SAN"
         ),
         "  identifiers         a subject key identifier",
         &format!(
-            "  life                until {} at least: several years spare you the next ceremony",
+            "  validity            until at least {}; several years postpone the next signing ceremony",
             visible(&requested.needed_until)
         ),
-        "\nThen: carrack ca import CERTIFICATE [CERTIFICATES ABOVE IT]",
-        &format!("{keeper} the key until then; the same command writes the same request again."),
+        "\nThen run: carrack ca import CERTIFICATE [CHAIN CERTIFICATES]",
+        &format!("{keeper} the private key until the import. Running this command again writes the same CSR."),
     ] {
         output.line(line)?;
     }
@@ -149,7 +151,7 @@ pub(crate) async fn request(
 
 fn write(path: &Path, text: &str) -> Result<(), CliError> {
     let name = path.file_name().and_then(|name| name.to_str());
-    let name = name.ok_or_else(|| CliError::usage(format!("{} names no file", path.display()), "say --out FILE"))?;
+    let name = name.ok_or_else(|| CliError::usage(format!("{} is not a valid file name", path.display()), "pass the path of a file with --out FILE"))?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     files::write_all(directory, &[(name.to_owned(), text.as_bytes())]).map(drop)
 }
@@ -170,11 +172,11 @@ pub(crate) async fn import(
     match output.format() {
         Format::Json => output.json(&answer),
         Format::Table if arguments.plan => output.line(&format!(
-            "The certificates are accepted. The import would start a rotation {} cross-signing. Nothing was changed.",
+            "The certificates are valid. Importing them would start a rotation {} cross-signing. Nothing was changed.",
             if answer["Bridged"] == true { "with" } else { "without" }
         )),
         Format::Table => output.line(&format!(
-            "Rotation {} leads to the root that your company has signed. `carrack ca status --watch` shows it, `carrack ca rollback` takes it back.",
+            "Started rotation {} to the root that your company's CA signed. Monitor it with `carrack ca status --watch`, or undo it with `carrack ca rollback`.",
             answer["ID"]
         )),
     }

@@ -1,4 +1,4 @@
-//! `carrack ca config`: the CA's configuration, read, changed and written back as a whole.
+//! `carrack ca config`: shows the CA configuration, or updates it with a read-modify-write of the whole configuration.
 
 use carrack_authority::x509::pem::CERTIFICATE;
 use carrack_daemon::server::error_reason::ErrorReason;
@@ -15,10 +15,10 @@ use crate::cli::{
 
 pub(crate) const CONFIGURATION: &str = "/v1/connect/ca/configuration";
 
-/// Stands for the key where a whole file is given.
+/// The pseudo-key for an `@FILE` argument, which supplies a whole file of settings.
 const FILE: &str = "@";
 
-/// A key with its value, or a file with several.
+/// Parses a `KEY=VALUE` or `@FILE` argument.
 pub(crate) fn change(text: &str) -> Result<(String, String), String> {
     match text.strip_prefix('@').filter(|path| !path.is_empty()) {
         Some(path) => Ok((FILE.into(), path.into())),
@@ -29,7 +29,7 @@ pub(crate) fn change(text: &str) -> Result<(String, String), String> {
 pub(crate) fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
         Some((key, value)) if !key.is_empty() => Ok((key.into(), value.into())),
-        _ => Err("write KEY=VALUE, for example LeafCertTTL=24h".into()),
+        _ => Err("expected KEY=VALUE, for example LeafCertTTL=24h".into()),
     }
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn show_configuration(answer: &Value, output: &mut Output<'_>) -> Res
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let provider = answer.get("Provider").map(|provider| ["Provider".to_owned(), text(provider)]);
     let config = in_effect(answer).as_object().into_iter().flatten();
-    // A PEM value continues in rows that have no key.
+    // A multi-line PEM value continues in rows with an empty key column.
     let rows = config.flat_map(|(key, value)| {
         let keys = std::iter::once(key.clone()).chain(std::iter::repeat(String::new()));
         keys.zip(text(value).trim_end().split('\n'))
@@ -50,40 +50,41 @@ pub(crate) fn show_configuration(answer: &Value, output: &mut Output<'_>) -> Res
     output.table(["Key", "Value"], provider.into_iter().chain(rows))
 }
 
-/// Every key with the value that holds; `Config` has those that somebody has written.
+/// Returns the effective configuration, including defaults. `Config` contains only the keys that were set explicitly.
 pub(crate) fn in_effect(answer: &Value) -> &Value {
     answer.get("Effective").unwrap_or(&answer["Config"])
 }
 
-/// The keys of a root. They are written only when they are to change: as they were read they would undo a rotation that began meanwhile.
+/// The settings that control the root. They are written only if the user changes them, because writing back the old
+/// values could undo a rotation that started after the read.
 const OF_ROOTS: [&str; 3] = ["PrivateKeyType", "PrivateKeyBits", "RotationPeriod"];
 
-/// What a change of a life means for what is out already.
+/// For each TTL setting, a note on how a change affects new and existing certificates.
 const EFFECTS: [(&str, &str); 3] = [
     (
         "LeafCertTTL",
-        "leaves that are issued from now on live so long, or to the end of their issuer; those that are out keep their ends.",
+        "the new TTL applies to certificates issued from now on, capped at their issuer's expiry. Existing certificates keep their expiry.",
     ),
     (
         "IntermediateCertTTL",
-        "the next issuer of each server lives so long, or to the end of its root; those that sign now are renewed at half of theirs.",
+        "the new TTL applies to each server's next issuer, capped at its root's expiry. Current issuers are renewed at half of their lifetime.",
     ),
-    ("RootCertTTL", "the next root lives so long: `carrack ca rotate` makes one now."),
+    ("RootCertTTL", "the new TTL applies to the next root. Run `carrack ca rotate` to generate one now."),
 ];
 
-/// What the changes from one configuration to another mean.
+/// Returns a note for each TTL setting that differs between two configurations.
 fn effects(before: &Value, after: &Value) -> Vec<String> {
     let changed = EFFECTS.iter().filter(|(key, _)| before[key] != after[key]);
     changed.map(|(key, effect)| format!("\n{key}: {effect}")).collect()
 }
 
-/// How the servers prove themselves to a provider.
+/// The settings with which the servers authenticate to a CA provider.
 const LOGINS: [&str; 6] = ["Token", "TokenFile", "AuthMethod", "Pin", "PinFile", "PinVariable"];
 
-/// How often a change is tried again because somebody else was faster.
+/// Maximum number of retries after a concurrent update of the configuration.
 const CHANGED_MEANWHILE_MAX: usize = 20;
 
-/// The keys of every provider: those of another one go when the root moves.
+/// The settings that apply to every provider. All others are dropped when the provider changes.
 const OF_ALL_PROVIDERS: [&str; 8] = [
     "CSRMaxConcurrent",
     "CSRMaxPerSecond",
@@ -94,7 +95,8 @@ const OF_ALL_PROVIDERS: [&str; 8] = [
     "RootCertTTL",
     "RotationPeriod",
 ];
-/// The other keys: messages name them although they look like random text.
+/// The remaining settings. They are listed so that error messages do not redact their names, which can look like random
+/// secrets.
 const OF_ONE_PROVIDER: [&str; 29] = [
     "Address",
     "AuthMethod",
@@ -127,15 +129,15 @@ const OF_ONE_PROVIDER: [&str; 29] = [
     "ForceWithoutCrossSigning",
 ];
 
-/// Whether it is the name of a key of the configuration.
+/// Returns whether `text` is the name of a CA configuration setting.
 pub(crate) fn is_key_of_configuration(text: &str) -> bool {
     OF_ALL_PROVIDERS.iter().chain(&OF_ONE_PROVIDER).any(|key| is_key(text, key))
 }
 
-/// Secrets, which other users of the machine would see on a command line.
+/// The settings that hold secrets. Other users of the host could see them on a command line.
 const SECRETS: [(&str, &str); 3] = [("PrivateKey", "a private key"), ("Token", "a token"), ("Pin", "a PIN")];
 
-/// What the command line asks for, with what its files hold.
+/// Validates the settings from the command line, and reads those that refer to files.
 pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<(String, Value)>, CliError> {
     let mut changes = Vec::new();
     for (key, value) in given {
@@ -143,11 +145,11 @@ pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<
             changes.extend(config_file::read(value.as_ref())?);
             continue;
         }
-        // An empty value would be the default: who types one has a variable that is not set.
+        // An empty value would reset the setting to its default, but it usually comes from an unset shell variable.
         if value.trim().is_empty() {
             return Err(CliError::usage(
                 format!("{key} has no value"),
-                "write KEY=VALUE, for example LeafCertTTL=24h; `carrack ca config` shows what is set",
+                "use KEY=VALUE, for example LeafCertTTL=24h; `carrack ca config` shows the current settings",
             ));
         }
         refuse_secret(key, value)?;
@@ -159,7 +161,7 @@ pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<
             .any(|(found, value)| is_key(found, key) && value.as_str().is_some_and(|value| value.trim() == wanted))
     };
     if asks_for("LeafCertTTL", "0") {
-        return Err(CliError::usage("0 is no life of a leaf", "write a span such as LeafCertTTL=24h"));
+        return Err(CliError::usage("LeafCertTTL must be greater than 0", "use a duration, for example LeafCertTTL=24h"));
     }
     if asks_for("PrivateKeyType", "ed25519") && !yes {
         return Err(rotation::ed25519_needs_yes());
@@ -167,7 +169,7 @@ pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<
     Ok(changes)
 }
 
-/// Refuses a secret on the command line.
+/// Returns an error if a secret is passed inline instead of as `@FILE`.
 pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
     if value.is_empty() || value.starts_with('@') {
         return Ok(());
@@ -178,19 +180,19 @@ pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
     let parameters = method.iter().filter_map(Value::as_object).flatten().filter(|(name, _)| is_key(name, "Params"));
     let mut names = parameters.filter_map(|(_, parameters)| parameters.as_object()).flat_map(|all| all.keys());
     let in_method = names.any(|name| SECRET_PARAMETERS.iter().any(|secret| name.eq_ignore_ascii_case(secret)));
-    match named.or(in_method.then_some("a login with its secret")) {
+    match named.or(in_method.then_some("an AuthMethod that contains a secret")) {
         None => Ok(()),
         Some(secret) => Err(CliError::usage(
-            format!("{secret} on the command line is seen by everybody on this machine"),
-            format!("put it into a file that only you can read, and say {key}=@FILE"),
+            format!("{secret} on the command line is visible to every user on this host"),
+            format!("put it in a file that only you can read, and pass {key}=@FILE"),
         )),
     }
 }
 
-/// Those among the `Params` of `AuthMethod`.
+/// The keys in `AuthMethod`'s `Params` that hold secrets.
 const SECRET_PARAMETERS: [&str; 4] = ["password", "secret_id", "jwt", "token"];
 
-/// What a change of the configuration would do to the root.
+/// The server's preview of how a configuration change would affect the root.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Planned {
@@ -212,24 +214,25 @@ pub(crate) async fn plan_changes(
     }
     let planned: Planned = client.typed(CONFIGURATION, &answer)?;
     if !planned.rotates {
-        return output.line("The root stays as it is. Nothing was changed.");
+        return output.line("This change would not rotate the root. Nothing was changed.");
     }
     let next = planned.next_root.as_deref().map_or_else(|| "a new root".into(), visible);
-    output.line(&format!("A rotation leads to {next}."))?;
+    output.line(&format!("This change would start a rotation to {next}."))?;
     output.line(match planned.bridged {
-        true => "The active root cross-signs it. Nothing was changed: the same without --plan begins the rotation.",
-        false => "The active root does not cross-sign it: verifiers without an agent fail until they have the new bundle. Nothing was changed.",
+        true => "The active root would cross-sign the new root. Nothing was changed; run the command without --plan to start the rotation.",
+        false => "The active root would not cross-sign the new root, so TLS peers without an agent would fail until they fetch the new trust bundle. Nothing was changed.",
     })
 }
 
-/// Reads the configuration, changes the keys in it and writes the whole back: the API replaces it as a whole, if it is still the one that was
-/// read.
+/// Reads the configuration, applies the changes and writes it back. The API replaces the whole configuration, so the
+/// write uses check-and-set to detect concurrent updates.
 pub(crate) async fn change_configuration(
     changes: &[(String, Value)],
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    // A secondary knows nothing of the schedule: what is changed is the primary's.
+    // Read from the primary: its configuration is the one being changed, and secondaries do not know the rotation
+    // schedule.
     let primary = rotation::primary(client).await?;
     let of_primary: Vec<(&str, String)> = primary.map(|primary| ("dc", primary)).into_iter().collect();
     let mut before = client.read(CONFIGURATION, &of_primary).await?;
@@ -256,12 +259,13 @@ pub(crate) async fn change_configuration(
     rotation::tell_under_way(client, output).await
 }
 
-/// Whether somebody was faster. Any other conflict is an answer: after a rollback the same change would begin the next rotation.
+/// Returns whether the write failed because of a concurrent update. Other conflicts must not be retried: after a
+/// rollback, the same change would start another rotation.
 fn is_outdated(error: &CliError) -> bool {
     matches!(error, CliError::Refused { reason: Some(ErrorReason::RevisionMismatch), .. })
 }
 
-/// What is written: the configuration as it was read, with the changes in it.
+/// Builds the request body: the configuration that was read, with the changes applied.
 fn changed(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliError> {
     let (read, mut config) = (in_effect(before), in_effect(before).clone());
     let provider = changes.iter().rev().find(|(key, _)| is_key(key, "Provider")).and_then(|(_, value)| value.as_str());
@@ -271,13 +275,14 @@ fn changed(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliErro
         let stays = provider == before["Provider"];
         config
             .retain(|key, _| !OF_ROOTS.contains(&key.as_str()) && (stays || OF_ALL_PROVIDERS.contains(&key.as_str())));
-        // Of the ways to log in there is one at a time.
+        // The ways to authenticate to a provider are mutually exclusive, so setting one removes the others.
         if changes.iter().any(|(key, _)| LOGINS.iter().any(|login| is_key(key, login))) {
             config.retain(|key, _| !LOGINS.contains(&key.as_str()));
         }
     }
     for (key, value) in changes.iter().filter(|(key, _)| !is_key(key, "Provider")) {
-        // Consul's servers read keys without their letter case, and two spellings of one would be refused.
+        // Reuse the existing spelling of the key. Keys are case-insensitive, as in Consul, and the server rejects two
+        // spellings of the same key.
         let known = read.as_object().into_iter().flat_map(|read| read.keys()).find(|known| is_key(key, known));
         let key = known.unwrap_or(key);
         let is_number = read.get(key).is_some_and(Value::is_number);
@@ -292,12 +297,12 @@ fn changed(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliErro
     Ok(json!({ "Provider": provider, "Config": config }))
 }
 
-/// The value of a key, from the file that it names.
+/// Returns `value`, or the contents of the file if `value` has the form `@FILE`.
 pub(crate) fn value_of(key: &str, value: &str) -> Result<String, CliError> {
     value.strip_prefix('@').map_or_else(|| Ok(value.to_owned()), |path| text_of_file(key, path))
 }
 
-/// What a file gives for a key of the configuration.
+/// Reads the value of a setting from a file. Fails if the file is empty.
 fn text_of_file(key: &str, path: &str) -> Result<String, CliError> {
     let text = match is_key(key, "RootCert") {
         true => files::pem(path.as_ref(), CERTIFICATE)?,
@@ -306,13 +311,13 @@ fn text_of_file(key: &str, path: &str) -> Result<String, CliError> {
     if text.trim().is_empty() {
         return Err(CliError::usage(
             format!("the file {path} is empty"),
-            format!("give one that holds {key}, or leave {key} out"),
+            format!("pass a file that contains the value of {key}, or omit {key}"),
         ));
     }
     Ok(text)
 }
 
-/// Whether a key is this one: letter case and underscores do not matter to the server either.
+/// Returns whether `text` names the setting `key`. Like the server, this ignores case and underscores.
 pub(crate) fn is_key(text: &str, key: &str) -> bool {
     text.replace('_', "").eq_ignore_ascii_case(key)
 }

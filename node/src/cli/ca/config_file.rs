@@ -1,4 +1,5 @@
-//! Files that configure the CA, as Consul's users have them: of `consul connect ca set-config`, or an agent's with `connect { ca_config }`.
+//! Parses Consul's CA configuration files: the input of `consul connect ca set-config`, or an agent configuration with
+//! a `connect { ca_config }` block.
 
 use std::path::Path;
 
@@ -7,12 +8,12 @@ use serde_json::{Map, Value};
 
 use crate::cli::{error::CliError, files, intention::config_entry::object};
 
-/// The keys of the configuration in a file, `Provider` among them.
+/// Reads the CA settings from a file, including `Provider`.
 pub(crate) fn read(path: &Path) -> Result<Vec<(String, Value)>, CliError> {
     let unreadable = |reason: String| {
         CliError::usage(
             format!("the CA configuration in {} cannot be read: {reason}", path.display()),
-            "write it as `consul connect ca set-config` takes it, with Provider and Config, or as an agent has it, with connect { ca_config { ... } }",
+            "use the format of `consul connect ca set-config`, with Provider and Config, or of a Consul agent configuration, with connect { ca_config { ... } }",
         )
     };
     parse(&files::text(path)?).map_err(unreadable)
@@ -23,7 +24,8 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
         None => return Err("the file is empty".into()),
         Some('{') => serde_json::from_str(text).map_err(|error| error.to_string())?,
         Some(_) => {
-            // What else an agent's file has is not of the CA, and may be there twice or have labels.
+            // Ignore the other items of an agent configuration. They are unrelated to the CA, and may be repeated or
+            // have block labels.
             let mut items = hcl::parse(text).map_err(|error| error.to_string())?;
             let is_of_ca =
                 |item: &hcl::Item| item.keys.first().is_some_and(|key| OF_FILES.iter().any(|of| is(&key.text, of)));
@@ -41,15 +43,15 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
     }
     let config = match config {
         None | Some(Value::Null) => Map::new(),
-        Some(config) => single(config).as_object().cloned().ok_or("its Config is no object")?,
+        Some(config) => single(config).as_object().cloned().ok_or("its Config field is not an object")?,
     };
     let beside = [("Provider", provider), ("ForceWithoutCrossSigning", field(connect, "forcewithoutcrosssigning"))];
     let beside = beside.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.clone())));
-    // Consul's examples have keys without a value: they are absent.
+    // Consul's examples contain keys with empty values. Treat them as absent.
     Ok(beside.chain(config).filter(|(_, value)| !value.is_null() && *value != "").collect())
 }
 
-/// What is read at the top of a file.
+/// The top-level keys of a file that configure the CA.
 const OF_FILES: [&str; 6] = ["connect", "caprovider", "caconfig", "provider", "config", "forcewithoutcrosssigning"];
 
 fn is(text: &str, name: &str) -> bool {
@@ -60,7 +62,7 @@ fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     single(value).as_object()?.iter().find(|(key, _)| is(key, name)).map(|(_, value)| value)
 }
 
-/// In JSON a block may stand as a list of one.
+/// Unwraps a one-element list, which is one way to write an HCL block in JSON.
 fn single(value: &Value) -> &Value {
     match value.as_array().map(Vec::as_slice) {
         Some([only]) => only,

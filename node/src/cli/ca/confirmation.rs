@@ -32,7 +32,7 @@ impl Change {
         }
     }
 
-    /// What a datacenter does until it has applied the change.
+    /// Describes the risk while a datacenter has not applied the change, as the predicate of a sentence.
     const fn risk(self) -> &'static str {
         match self {
             Self::Halt => {
@@ -42,7 +42,7 @@ impl Change {
             Self::Taint => "may not be renewing the certificates under the root yet",
             Self::RootRevocation => "may still trust the root, and accept certificates under it",
             Self::IssuerRevocation => {
-                "may still accept certificates of a revoked issuer, and issue more if the issuer is its own"
+                "may still accept certificates from the revoked issuer, and may keep issuing with it if the issuer belongs to that datacenter"
             }
             Self::LeafRevocation => "may still accept a revoked certificate",
         }
@@ -63,26 +63,27 @@ struct Unconfirmed {
     last_contact: Option<String>,
 }
 
-/// The result of the wait. The change itself has succeeded, so a failed wait is reported and does not fail the command.
+/// The result of waiting for other datacenters to confirm a change. The change itself has succeeded, so a failed wait
+/// is reported but does not fail the command.
 pub(crate) struct Confirmation {
     change: Change,
     datacenters: Result<Datacenters, CliError>,
 }
 
 impl Confirmation {
-    /// Waits a few seconds at most.
+    /// Waits at most a few seconds for the other datacenters to confirm the change.
     pub(crate) async fn wait(change: Change, client: &Client) -> Self {
         let path = format!("{ROUTE}/{}", change.subject());
         let datacenters = client.read(&path, &[]).await.and_then(|response| client.typed(&path, &response));
         Self { change, datacenters }
     }
 
-    /// The result for a change that concerns no other datacenter.
+    /// Returns the result for a change that affects no other datacenter.
     pub(crate) fn local(change: Change) -> Self {
         Self { change, datacenters: Ok(Datacenters::default()) }
     }
 
-    /// Where the change is known to be in effect.
+    /// Returns a phrase that says where the change is known to be in effect.
     pub(crate) fn scope(&self) -> &'static str {
         match &self.datacenters {
             Ok(datacenters) if datacenters.unconfirmed.is_empty() => "in every datacenter",
@@ -112,21 +113,21 @@ impl Confirmation {
                 };
                 let reason = visible(&reason);
                 return output.line(&format!(
-                    "Warning: cannot check the other datacenters ({reason}). An unreachable one {risk}."
+                    "Warning: cannot check the other datacenters ({reason}). An unreachable datacenter {risk}."
                 ));
             }
         };
         for Unconfirmed { name, last_contact } in &datacenters.unconfirmed {
             let (name, contact) = (visible(name), visible(last_contact.as_deref().unwrap_or("never")));
             output
-                .line(&format!("Warning: datacenter {name} has not confirmed (last contact: {contact}). It {risk}."))?;
+                .line(&format!("Warning: datacenter {name} has not confirmed the change (last contact: {contact}). It {risk}."))?;
         }
         if !datacenters.unconfirmed.is_empty() {
             output.line("A datacenter applies the change as soon as it reaches the primary; `carrack federation list` shows its last contact.")?;
         }
         for name in datacenters.halted.iter().filter(|_| matches!(self.change, Change::Unhalt)) {
             output
-                .line(&format!("Datacenter {} has its own halt: run `carrack ca unhalt` there too.", visible(name)))?;
+                .line(&format!("Datacenter {} was also halted locally: run `carrack ca unhalt` there too.", visible(name)))?;
         }
         Ok(())
     }

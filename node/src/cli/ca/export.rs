@@ -1,4 +1,5 @@
-//! `carrack ca export`: what brings the root back when every server is lost.
+//! `carrack ca export`: writes the active root and its encrypted private key to files, for recovery after all servers
+//! are lost.
 
 use std::path::{Path, PathBuf};
 
@@ -42,10 +43,9 @@ pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Outpu
         return output.json(&json!({ "ID": sealed.id, "Recipient": sealed.recipient, "Files": files }));
     }
     let directory = directory.display();
-    output.line(&format!("{directory}/{CERTIFICATE} is the root {}.", visible(&sealed.id)))?;
-    output.line(&format!("{directory}/{KEY} is its key, sealed to {}.", visible(&sealed.recipient)))?;
+    output.line(&format!("Wrote {directory}/{CERTIFICATE}: the certificate of root {}.", visible(&sealed.id)))?;
+    output.line(&format!("Wrote {directory}/{KEY}: the root's private key, encrypted to the recovery recipient {}.", visible(&sealed.recipient)))?;
     output.line(
-        "Keep both where no server is, apart from the recovery key, and write them anew after each rotation. docs/operations/recovery.md says how they \
-         bring the root back.",
+        "Store both files away from the servers and separately from the recovery key. Export them again after each rotation. docs/operations/recovery.md explains how to restore the root from them.",
     )
 }

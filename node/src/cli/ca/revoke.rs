@@ -23,7 +23,8 @@ const ROOT_REVOCATION: &str = "/v1/carrack/ca/root-revocation";
 const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
 const MEMBERS: &str = "/v1/carrack/members";
 const SERVER_CA_ROTATION: &str = "/v1/carrack/ca/server-ca-rotation";
-/// A rotation without unreachable servers or agents activates its root within this time.
+/// Time after which a rotation is reported as blocked. If all servers and agents are reachable, a rotation activates
+/// its root sooner.
 const HELD_UP_AFTER: Duration = Duration::from_secs(15);
 /// Interval between polls of the rotation.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -37,7 +38,7 @@ pub(super) async fn taint(root: &str, reason: &str, client: &Client, output: &mu
     }
     let (root, scope) = (visible(root), confirmation.scope());
     output.line(&format!(
-        "The root {root} is tainted {scope}, and agents renew its leaves immediately. It stays trusted until `carrack ca revoke --root {root}`."
+        "The root {root} is tainted {scope}, and agents renew the certificates under it immediately. It stays trusted until you run `carrack ca revoke --root {root}`."
     ))?;
     confirmation.print(output)
 }
@@ -59,22 +60,23 @@ pub(super) async fn revoke_root(
     confirmation.print(output)
 }
 
-/// What was done about a server that is in other hands.
+/// The response to revoking a compromised server.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct RevokedServer {
-    /// An older server does not tell, and takes no name.
+    /// `None` from older releases, which also do not accept a server name in the request.
     #[serde(rename = "NodeID")]
     node: Option<u64>,
     issuers: Vec<String>,
     is_member: bool,
     rotation: Option<u64>,
-    /// An older server does not tell.
+    /// The conditions that the root rotation is waiting for. Older releases do not send them.
     #[serde(default)]
     waits: Vec<String>,
 }
 
-/// `carrack ca revoke --server`: revokes its issuers, removes it where this datacenter is its own, and rotates the root.
+/// `carrack ca revoke --server`: revokes the server's issuers, removes the server if it belongs to this datacenter, and
+/// rotates the root.
 pub(super) async fn revoke_server(
     server: &str,
     reason: &str,
@@ -88,7 +90,7 @@ pub(super) async fn revoke_server(
         it.datacenter == datacenter && (it.node_name.as_deref() == Some(text) || it.node.to_string() == text)
     });
     let node = match reported {
-        // It may be removed by now, and have no name any more.
+        // The server may already have been removed, so that the member list no longer has its name.
         Some(server) => Some(server.node),
         None if is_own => id_of_member(text, client).await?,
         None => text.parse().ok(),
@@ -114,7 +116,7 @@ pub(super) async fn revoke_server(
             (revoked, answer) = revoke().await?;
         }
     }
-    // It could open the key of the server CA too, and make itself any server.
+    // The compromised server could also decrypt the server CA's key and impersonate any server, so rotate that CA too.
     let server_root = match is_own && !revoked.is_member {
         true => Some(client.write(SERVER_CA_ROTATION, &json!({ "RemovedNodeID": node })).await),
         false => None,
@@ -126,7 +128,7 @@ pub(super) async fn revoke_server(
         return server_root.transpose().map(drop);
     }
     output.line(&format!(
-        "Revoked {}: {} issuers of server {node} of {}.",
+        "Revoked {}: {} issuers of server {node} in datacenter {}.",
         confirmation.scope(),
         issuers.len(),
         visible(datacenter)
@@ -134,12 +136,11 @@ pub(super) async fn revoke_server(
     confirmation.print(output)?;
     match &server_root {
         Some(Ok(_)) => output.line(
-            "The server CA of this datacenter has a new root whose key the server never had. Clients that trust the retired root can still \
-             be deceived with its key: replace copies of server-ca.pem on clients, and delete unused tokens (`carrack token list`).",
+            "The server CA of this datacenter has a new root whose key the compromised server never had. The old key can still be used to impersonate servers to clients that trust the retired root. Replace copies of server-ca.pem on clients, and delete unused join tokens (`carrack token list`).",
         )?,
-        Some(Err(error)) => output.line(&format!("The server CA still has a root whose key the server had: {error}"))?,
+        Some(Err(error)) => output.line(&format!("Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"))?,
         None if !is_own => output.line(&format!(
-            "It could open the key of its datacenter's server CA too. That is replaced by `carrack ca revoke --server {node}` in {}.",
+            "The compromised server also had access to the key of its datacenter's server CA. To rotate that CA, run `carrack ca revoke --server {node}` in datacenter {}.",
             visible(datacenter)
         ))?,
         None => {}
@@ -147,22 +148,20 @@ pub(super) async fn revoke_server(
     match revoked.rotation {
         Some(id) => {
             output.line(&format!(
-                "Rotation {id} leads to a new root whose key the server never had, without a bridge: verifiers without an agent must fetch \
-                 the bundle. The retired root leaves the bundle as soon as no leaf in use is under it; `carrack ca status --watch` shows it."
+                "Rotation {id} moves to a new root whose key the compromised server never had. The new root is not cross-signed, so TLS peers without an agent must fetch the trust bundle. The retired root is removed from the bundle as soon as no certificate under it is in use. Monitor progress with `carrack ca status --watch`."
             ))?;
             tell_who_holds_it_up(id, client, output).await
         }
         None if !revoked.waits.is_empty() => {
-            output.line("Whoever has the server can still sign under a root of the bundle. The leader replaces that by itself, after what comes first:")?;
+            output.line("An attacker who controls the server can still sign certificates under a root in the trust bundle. The leader will replace that root automatically, but is waiting for the following:")?;
             revoked.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
-            output.line("`carrack ca status` shows the progress. No bridge leads to a new root: verifiers without an agent must fetch the bundle.")
+            output.line("`carrack ca status` shows the progress. The new root will not be cross-signed, so TLS peers without an agent must fetch the trust bundle.")
         }
         None if !revoked.is_member => {
-            output.line("It is removed, and has nothing under the active root: nothing more is to be done.")
+            output.line("The server is removed and has no key under the active root. No further action is needed.")
         }
         None => output.line(&format!(
-            "It is still a server of its datacenter and would ask for another issuer: remove it there with `carrack members remove {node}`, \
-             then say this again, which rotates the root."
+            "The server is still a member of its datacenter and would request another issuer. Remove it there with `carrack members remove {node}`, then run this command again to rotate the root."
         )),
     }?;
     revoked_issuer_advice(client).await.iter().try_for_each(|line| output.line(line))?;
@@ -186,16 +185,17 @@ async fn tell_who_holds_it_up(id: u64, client: &Client, output: &mut Output<'_>)
     if rotation.waits.is_empty() {
         return Ok(());
     }
-    output.line("Until then leaves are issued under the root that it could open. The rotation waits:")?;
+    output.line("Until the new root is active, certificates are still issued under the compromised root. The rotation is waiting for the following:")?;
     rotation.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
-    output.line("`carrack ca rotate --force-activate` activates the new root without them now:")?;
+    output.line("`carrack ca rotate --force-activate` activates the new root immediately, with these consequences:")?;
     match rotation.cut_off_if_forced.is_empty() {
-        true => output.line("  no agent and no datacenter loses its connections by that"),
+        true => output.line("  no agent or datacenter would lose its connections"),
         false => rotation.cut_off_if_forced.iter().try_for_each(|who| output.line(&format!("  {}", visible(who)))),
     }
 }
 
-/// `None`: it is no member's name, and may be that of one that was removed.
+/// Resolves a server name or numeric ID to a node ID. Returns `None` if `text` is neither, although it may be the name
+/// of a removed server.
 async fn id_of_member(text: &str, client: &Client) -> Result<Option<u64>, CliError> {
     let members = client.read(MEMBERS, &[]).await?;
     let found = members.as_array().into_iter().flatten().find(|member| member["NodeName"] == text);
@@ -204,7 +204,7 @@ async fn id_of_member(text: &str, client: &Client) -> Result<Option<u64>, CliErr
 
 fn no_id(datacenter: &str) -> CliError {
     CliError::Usage {
-        what: format!("no server of {} has this name or id", Given::new(datacenter)),
-        next: "`carrack members list`, asked there, shows the ids".into(),
+        what: format!("no server in datacenter {} has this name or ID", Given::new(datacenter)),
+        next: "run `carrack members list` in that datacenter to see the IDs".into(),
     }
 }

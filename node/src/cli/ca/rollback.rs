@@ -1,4 +1,4 @@
-//! `carrack ca rollback`: takes a rotation of the root back, once, however often it is said.
+//! `carrack ca rollback`: rolls back a root rotation. The command is idempotent.
 
 use serde_json::json;
 
@@ -11,13 +11,13 @@ use crate::cli::{
 
 const ROLLBACK: &str = "/v1/carrack/ca/rollback";
 
-/// What a command without a number does.
+/// The action that `carrack ca rollback` takes.
 enum Wish<'a> {
-    /// The rotation under way, or the last one, is taken back.
+    /// Roll back this rotation.
     Back(&'a Rotation),
-    /// It has been done: what there is, in words, with the number that an operator would have to give.
+    /// The rollback has already happened. Holds the number of the latest rotation and an explanation for the user.
     Done(u64, String),
-    /// There was no rotation.
+    /// There is no rotation to roll back.
     Nothing,
 }
 
@@ -25,15 +25,15 @@ impl<'a> Wish<'a> {
     fn of(status: &'a CaStatus) -> Self {
         let Some(rotation) = status.rotation.as_ref().or(status.last_rotation.as_ref()) else { return Self::Nothing };
         let id = rotation.id;
-        let becomes = rotation.root.as_deref().unwrap_or("the former one");
+        let becomes = rotation.root.as_deref().unwrap_or("the previous root");
         if rotation.rolls_back {
             let text = match status.rotation {
                 Some(_) => format!(
-                    "Rotation {id} rolls back the latest activation already: {} becomes active again. `carrack ca rollback {id}` cancels that.",
+                    "Rotation {id} is already rolling back the latest root activation, and will make {} active again. To cancel it, run `carrack ca rollback {id}`.",
                     visible(becomes)
                 ),
                 None => format!(
-                    "The latest activation was rolled back at {}: {} is active again. `carrack ca rollback {id}` makes {} active instead.",
+                    "The latest root activation was rolled back at {}, and {} is active again. Run `carrack ca rollback {id}` to make {} active instead.",
                     visible(rotation.ended_at.as_deref().unwrap_or("-")),
                     visible(becomes),
                     visible(&rotation.former_root)
@@ -44,14 +44,13 @@ impl<'a> Wish<'a> {
         match status.taken_back.as_ref().filter(|taken| taken.id >= id && status.rotation.is_none()) {
             Some(taken) if taken.id == id => {
                 let text =
-                    format!("Rotation {id} was rolled back before it had activated its root. There is no other one.");
+                    format!("Rotation {id} was already rolled back before it activated its new root. There is no other rotation to roll back.");
                 Self::Done(id, text)
             }
             Some(taken) => Self::Done(
                 id,
                 format!(
-                    "Rotation {} was rolled back at {}, before it had activated its root. `carrack ca rollback {id}` rolls back rotation \
-                     {id} too, and makes {} active again.",
+                    "Rotation {} was rolled back at {}, before it activated its new root. Run `carrack ca rollback {id}` to also roll back rotation {id} and make {} active again.",
                     taken.id,
                     visible(taken.ended_at.as_deref().unwrap_or("-")),
                     visible(&rotation.former_root)
@@ -62,13 +61,14 @@ impl<'a> Wish<'a> {
     }
 }
 
-/// `carrack ca rollback`: the rotation with this number; without one, the rotation under way or the last one, unless that was done already.
+/// `carrack ca rollback`: rolls back the rotation with the given number. Without a number, rolls back the current or
+/// most recent rotation, unless that has already been done.
 pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let (status, _) = fetch_of_primary(client).await?;
     let wish = match number {
         Some(id) => match status.rotation.iter().chain(&status.last_rotation).find(|rotation| rotation.id == id) {
             Some(rotation) => Wish::Back(rotation),
-            // The server knows why not.
+            // Send the request anyway, so that the server explains why this rotation cannot be rolled back.
             None => return take_back(id, client).await,
         },
         None => Wish::of(&status),
@@ -88,11 +88,11 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
             match output.format() {
                 Format::Json => output.json(&json!({ "ID": id, "Changed": true, "RootID": root })),
                 Format::Table if rotation.activated_at.is_some() => output.line(&format!(
-                    "Rotation {id} is rolled back: {} becomes active again; `carrack ca status --watch` shows how far that is.",
+                    "Rotation {id} is being rolled back, and {} will become active again. Monitor progress with `carrack ca status --watch`.",
                     visible(root)
                 )),
                 Format::Table => output.line(&format!(
-                    "Rotation {id} is rolled back before it has activated its root: {} stays active.",
+                    "Rotation {id} was rolled back before it activated its new root. {} stays active.",
                     visible(root)
                 )),
             }

@@ -1,4 +1,4 @@
-//! `carrack ca rotate|pause|resume|schedule`: the rotation of the root.
+//! `carrack ca rotate|pause|resume|schedule`: starts, controls and schedules root rotations.
 
 use carrack_authority::stable_text::FORCE_ACTIVATE;
 use carrack_base::config::duration;
@@ -21,25 +21,28 @@ const SERVER_CA_ROTATION: &str = "/v1/carrack/ca/server-ca-rotation";
 const SCHEDULE: &str = "/v1/carrack/ca/schedule";
 const SKIP_PARTNER_WAIT: &str = "skip-partner-wait";
 
-/// What to rotate to, and how.
+/// The arguments of `carrack ca rotate`.
 #[derive(Args, Clone, Debug)]
 pub struct RotateArguments {
-    /// Show the steps and their effects, and change nothing
+    /// Dry run: show the steps of the rotation and their effects
     #[arg(long, conflicts_with = "force_activate")]
     plan: bool,
-    /// The key of the new root: ec-p256, ec-p384, rsa-2048, rsa-4096, ed25519; default: as configured
+    /// Key type of the new root: ec-p256, ec-p384, rsa-2048, rsa-4096 or ed25519; default: the type in the CA
+    /// configuration
     #[arg(long, value_name = "TYPE")]
     pub(crate) key_type: Option<String>,
-    /// Stop before this step until `carrack ca resume`
+    /// Pause before this step until you run `carrack ca resume`
     #[arg(long, value_name = "STEP", value_parser = ["activate"])]
     pause_before: Option<String>,
-    /// Make no bridge from the active root to the new one: verifiers that do not know the new root fail
+    /// Do not cross-sign the new root with the active root. TLS peers that do not have the new root will reject new
+    /// certificates
     #[arg(long)]
     pub(crate) without_cross_signing: bool,
     /// Confirm that a self-signed root may replace a Vault intermediate that your company's CA signed
     #[arg(long, conflicts_with_all = ["force_activate", "server_ca"])]
     pub(crate) allow_self_signed: bool,
-    /// How long to wait for servers and agents that do not answer, before an operator must decide
+    /// How long to wait for unreachable servers and agents to acknowledge the new root before an operator must decide
+    /// how to proceed
     #[arg(long, value_name = "DURATION")]
     ack_timeout: Option<String>,
     /// Activate the new root without waiting for servers and agents that do not have it yet
@@ -48,16 +51,17 @@ pub struct RotateArguments {
     /// Do not wait for federated trust domains to fetch the new root; also applies to a rotation that is already waiting for them
     #[arg(long, conflicts_with_all = ["force_activate", "server_ca"])]
     pub(crate) skip_partner_wait: bool,
-    /// Rotate the root of this datacenter's server CA instead, by which servers, agents and HTTPS clients verify its servers
+    /// Rotate this datacenter's server CA instead of the mesh root. Servers, agents and HTTPS clients use that CA to
+    /// verify servers
     #[arg(long, conflicts_with_all = ["plan", "force_activate", "key_type", "pause_before", "without_cross_signing", "ack_timeout", "watch"])]
     server_ca: bool,
-    /// Use this type of key although some verifiers refuse it
+    /// Confirm a key type that some TLS clients reject (ed25519)
     #[arg(long)]
     yes: bool,
-    /// Show the rotation until it is over
+    /// Show progress until the rotation has finished
     #[arg(long, conflicts_with = "plan")]
     watch: bool,
-    /// What connects meanwhile.
+    /// Workloads that test mTLS handshakes during `--watch`.
     #[command(flatten)]
     probes: ProbeArguments,
 }
@@ -77,9 +81,9 @@ pub(crate) async fn rotate(
         if output.format() == Format::Json {
             return Ok(());
         }
-        // Not what the command itself has just done.
+        // Omit the entry that suggests `--force-activate`, because the user has just run it.
         let whom = rotation.waits.iter().filter(|wait| !wait.contains(FORCE_ACTIVATE));
-        let without = whom.map(|wait| format!("  without: {}", visible(wait)));
+        let without = whom.map(|wait| format!("  not waited for: {}", visible(wait)));
         let cut_off = rotation.cut_off_if_forced.iter().map(|who| format!("  cut off: {}", visible(who)));
         return without.chain(cut_off).try_for_each(|line| output.line(&line));
     }
@@ -100,9 +104,11 @@ pub(crate) async fn rotate(
     if arguments.skip_partner_wait {
         body.insert("SkipPartnerWait".into(), Value::Bool(true));
     }
-    // Before anything changes: what is wrong with the workloads is said, and they have their leaves under the former root.
+    // Start the probes before the rotation, so that their setup errors are reported first and they hold certificates
+    // under the old root.
     let watch = if arguments.watch { Some(Watch::start(&arguments.probes, client).await?) } else { None };
-    // Options for a new rotation are never dropped: with any of them, the server refuses a second rotation as usual.
+    // If the user passed options for a new rotation, do not silently drop them. Send the request, and let the server
+    // reject a second concurrent rotation.
     if arguments.skip_partner_wait && !is_customized {
         let (status, _) = fetch_of_primary(client).await?;
         if let Some(waiting) = status.rotation.filter(|rotation| rotation.partner_wait_until.is_some()) {
@@ -121,7 +127,7 @@ pub(crate) async fn rotate(
         return output.json(&answer);
     }
     output.line(&format!(
-        "Rotation {} begins. `carrack ca status --watch` shows it, `carrack ca rollback` takes it back.",
+        "Started rotation {}. Monitor it with `carrack ca status --watch`, or undo it with `carrack ca rollback`.",
         answer["ID"]
     ))?;
     answer["PartnerWait"].as_str().map_or(Ok(()), |wait| {
@@ -143,33 +149,31 @@ async fn rotate_server_ca(client: &Client, output: &mut Output<'_>) -> Result<()
             visible(answer["Warning"].as_str().unwrap_or_default())
         )),
         Format::Table if answer["IsNew"] == false => output.line(&format!(
-            "The server CA of this datacenter has had the root {} for less than ten minutes, and keeps it: clients find the way from two roots back, \
-             and no further.",
+            "The server CA of this datacenter was not rotated, because its root {} is less than ten minutes old. A client's copy of server-ca.pem stays usable for only two rotations.",
             visible(answer["RootID"].as_str().unwrap_or_default())
         )),
         Format::Table => output.line(&format!(
-            "The server CA of this datacenter has the root {}. Its servers renew their certificates under it, and send a bridge from the \
-             retired root: existing copies of server-ca.pem and tokens work until the retired root would have expired.",
+            "The server CA of this datacenter has the root {} now. Servers renew their certificates under it and also present a certificate cross-signed by the retired root. Existing copies of server-ca.pem and join tokens keep working until the retired root's original expiry.",
             visible(answer["RootID"].as_str().unwrap_or_default())
         )),
     }
 }
 
-/// Why a root with such a key is not begun without a second word.
+/// Returns the error that asks the user to confirm an ed25519 root with `--yes`.
 pub(crate) fn ed25519_needs_yes() -> CliError {
     CliError::Usage {
-        what: "an ed25519 root is not taken by every verifier: Envoy refuses it".into(),
-        next: "say --yes if no verifier of yours is one, or take another kind of key".into(),
+        what: "some TLS peers do not accept an ed25519 root: Envoy refuses it".into(),
+        next: "pass --yes if all of your proxies and clients support ed25519, or choose another key type".into(),
     }
 }
 
-/// The primary, if another datacenter is asked.
+/// Returns the name of the primary datacenter, or `None` if the client is connected to the primary.
 pub(crate) async fn primary(client: &Client) -> Result<Option<String>, CliError> {
     let (status, _) = fetch(client).await?;
     Ok((status.datacenter != status.primary).then_some(status.primary))
 }
 
-/// After a change that may have begun a rotation: whether one is under way.
+/// Prints a note if a rotation is in progress. Called after a change that may have started one.
 pub(crate) async fn tell_under_way(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
         return Ok(());
@@ -177,7 +181,7 @@ pub(crate) async fn tell_under_way(client: &Client, output: &mut Output<'_>) -> 
     let (status, _) = fetch_of_primary(client).await?;
     let Some(rotation) = status.rotation else { return Ok(()) };
     output.line(&format!(
-        "\nRotation {} is under way ({}): `carrack ca status --watch` shows it.",
+        "\nRotation {} is in progress ({}). Monitor it with `carrack ca status --watch`.",
         rotation.id,
         visible(&rotation.cause)
     ))
@@ -186,8 +190,8 @@ pub(crate) async fn tell_under_way(client: &Client, output: &mut Output<'_>) -> 
 async fn under_way(client: &Client) -> Result<Rotation, CliError> {
     let (status, _) = fetch_of_primary(client).await?;
     status.rotation.ok_or_else(|| CliError::Usage {
-        what: "no rotation is under way".into(),
-        next: "`carrack ca status` shows the last one; `carrack ca rotate` begins one".into(),
+        what: "no rotation is in progress".into(),
+        next: "`carrack ca status` shows the most recent rotation; `carrack ca rotate` starts a new one".into(),
     })
 }
 
@@ -195,9 +199,9 @@ async fn control(id: u64, action: &str, client: &Client, output: &mut Output<'_>
     client.write(&format!("{ROTATION}/{id}"), &json!({ "Action": action })).await?;
     match (output.format(), action) {
         (Format::Json, _) => output.json(&json!({ "ID": id, "Action": action })),
-        (_, "pause") => output.line(&format!("Rotation {id} stops before it activates, until `carrack ca resume`.")),
+        (_, "pause") => output.line(&format!("Rotation {id} is paused before activating the new root. Run `carrack ca resume` to continue.")),
         (_, "force") => {
-            output.line(&format!("Rotation {id} activates without those who do not have the new root yet."))
+            output.line(&format!("Rotation {id} will activate the new root without waiting for servers and agents that do not have it yet."))
         }
         (_, SKIP_PARTNER_WAIT) => output.line(&format!("Rotation {id} no longer waits for federated trust domains.")),
         _ => output.line(&format!("Rotation {id} continues.")),
@@ -223,12 +227,12 @@ pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mu
     control(rotation.id, SKIP_PARTNER_WAIT, client, output).await
 }
 
-/// The steps that remain after an issuer was revoked.
+/// Returns the steps that the operator must still take after revoking an issuer.
 pub(crate) async fn revoked_issuer_advice(client: &Client) -> Vec<String> {
     // The revocation has succeeded, so a failure to read the status must not fail the command.
     match fetch(client).await {
         Ok((status, _)) => status.revoked_issuer_lines(),
-        Err(error) => vec![format!("Run `carrack ca status` for the remaining steps. Reading it failed: {error}")],
+        Err(error) => vec![format!("Run `carrack ca status` for the remaining steps. Failed to read the CA status: {error}")],
     }
 }
 
@@ -240,7 +244,7 @@ pub(crate) async fn schedule(period: &str, client: &Client, output: &mut Output<
     client.write(SCHEDULE, &json!({ "RotationPeriod": period })).await?;
     match (output.format(), period) {
         (Format::Json, _) => output.json(&json!({ "RotationPeriod": period })),
-        (_, "") => output.line("Only an operator rotates the root."),
+        (_, "") => output.line("Automatic rotation is disabled. Only an operator rotates the root."),
         (_, period) => {
             let (status, _) = fetch_of_primary(client).await?;
             output.line(&scheduled(period, status.schedule_held.as_deref()))

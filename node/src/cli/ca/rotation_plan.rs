@@ -1,4 +1,4 @@
-//! `carrack ca rotate --plan`: the steps of a rotation from where the cluster is now, and what each needs. Nothing is changed.
+//! `carrack ca rotate --plan`: a dry run that prints the steps of a root rotation from the cluster's current state.
 
 use carrack_authority::plan::reissue::per_second;
 use serde_json::{Value, json};
@@ -52,7 +52,7 @@ pub(crate) async fn show(
     plan.lines().iter().try_for_each(|line| output.line(line))
 }
 
-/// Asks the primary what the rotation would do. Fails if the rotation would be refused.
+/// Requests a preview of the rotation from the primary. Fails if the primary would reject the rotation.
 async fn fetch_preview(arguments: &RotateArguments, status: &CaStatus, client: &Client) -> Result<Value, CliError> {
     let mut query = vec![("dc", status.primary.clone())];
     query.extend(arguments.key_type.clone().map(|key| ("key-type", key)));
@@ -60,7 +60,7 @@ async fn fetch_preview(arguments: &RotateArguments, status: &CaStatus, client: &
     query.extend(arguments.skip_partner_wait.then(|| ("skip-partner-wait", "true".to_owned())));
     query.extend(arguments.allow_self_signed.then(|| ("allow-self-signed", "true".to_owned())));
     match client.read(ROTATION, &query).await {
-        // A server of a release that does not have the question.
+        // Older releases do not have the preview route.
         Err(CliError::Refused { status: 404 | 405, .. }) => Ok(Value::Null),
         result => result,
     }
@@ -84,26 +84,25 @@ impl Plan<'_> {
         let mut lines = Vec::new();
         let datacenters: Vec<&str> = self.status.datacenters.iter().map(|it| it.name.as_str()).collect();
         let (key, servers, all) = (visible(&self.key), self.servers, visible(&datacenters.join(", ")));
-        lines.push(format!("From root {}:", self.active.map_or_else(|| "-".into(), |root| visible(&root.id))));
+        lines.push(format!("Rotation plan from root {}:", self.active.map_or_else(|| "-".into(), |root| visible(&root.id))));
         if let Some(next_root) = self.next_root {
             lines.push(format!("  1. The next root is {}.", visible(next_root.trim_end_matches('.'))));
             lines.push(format!("     It is published in {all}."));
         } else {
-            lines.push(format!("  1. A new root with {key} is made and published in {all}."));
+            lines.push(format!("  1. A new root with {key} is generated and published in {all}."));
         }
         if self.is_company_signed {
             lines.push("     Your company's CA signed the active root. A newly generated root is self-signed and does not chain to that CA.".into());
         }
         lines.push(match self.is_bridged {
-            true => "  2. The active root cross-signs it: each leaf comes with its issuer and that bridge, 3 certificates, while the bridge lasts.",
-            false => "  2. No bridge: each leaf comes with its issuer, 2 certificates, and verifiers that do not know the new root fail \
-                      from step 5 on.",
+            true => "  2. The active root cross-signs the new root. Until the cross-signed certificate expires, each chain has 3 certificates: leaf, issuer and cross-signed root.",
+            false => "  2. The new root is not cross-signed. Each chain has 2 certificates: leaf and issuer. From step 5 on, TLS peers that do not have the new root reject these chains.",
         }
         .to_owned());
-        lines.push("  3. Every connected agent receives it in its bundle, and its server reports that; no workload has to reload.".into());
+        lines.push("  3. Every connected agent receives the new root in its trust bundle, and its server reports this. No workload has to reload.".into());
         lines.extend(self.without_agent());
         lines.push(format!(
-            "  4. {servers} servers here, and those of each other datacenter, send a CSR each for an issuer under it, with a key of that kind too."
+            "  4. The {servers} servers in this datacenter, and those in every other datacenter, each send a CSR for an issuer under the new root, with the same key type."
         ));
         lines.extend(self.partner_wait.map(|wait| {
             format!(
@@ -111,18 +110,18 @@ impl Plan<'_> {
                 visible(wait)
             )
         }));
-        lines.push("  5. It becomes active in the primary, and in each other datacenter when that is ready.".into());
-        lines.push("  6. Agents renew the leaves in use, spread over time:".into());
+        lines.push("  5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready.".into());
+        lines.push("  6. Agents gradually renew the certificates in use:".into());
         lines.extend(self.reissued());
-        lines.push("  7. The retired root leaves the bundle when the last leaf under it has expired; `carrack ca rollback` works until then.".into());
+        lines.push("  7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.".into());
         lines
     }
 
-    /// Verifiers that no server knows of.
+    /// Returns a warning about TLS peers without an agent, which the servers cannot track.
     fn without_agent(&self) -> Option<String> {
         let since = &self.active.filter(|_| self.is_bridged)?.since;
         Some(format!(
-            "     Verifiers without an agent have the bridge alone: those that have not fetched the bundle since {} fail from step 5 on.",
+            "     TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the trust bundle since {} fail from step 5 on.",
             visible(since)
         ))
     }
@@ -131,7 +130,7 @@ impl Plan<'_> {
         let leaves = self.active.into_iter().flat_map(|root| &root.leaves);
         let line = |(name, current): (String, u64)| {
             let seconds = current.div_ceil(self.per_second);
-            format!("       {name}: {current} within about {seconds} s ({} a second)", self.per_second)
+            format!("       {name}: {current} certificates in about {seconds} s ({} per second)", self.per_second)
         };
         leaves.map(|left| line((visible(&left.datacenter).to_string(), left.current))).collect()
     }

@@ -1,4 +1,5 @@
-//! `carrack ca status`: where a rotation is, who is waited for, and what to type; and what is left under each root.
+//! `carrack ca status`: shows the progress of a root rotation, what it is waiting for, the commands that the operator
+//! can run, and the certificates that remain under each root.
 
 use std::collections::BTreeSet;
 
@@ -37,15 +38,15 @@ pub(crate) struct CaStatus {
     pub(crate) schedule_held: Option<String>,
     pub(crate) roots: Vec<Root>,
     pub(crate) datacenters: Vec<Datacenter>,
-    /// An older server does not tell, and neither of what follows.
+    /// Older releases send neither this field nor `server_roots`.
     #[serde(default)]
     pub(crate) compromised_servers: Vec<Compromised>,
-    /// Of the server CA.
+    /// The roots of the server CA.
     #[serde(default)]
     server_roots: Vec<ServerRoot>,
 }
 
-/// A server in other hands.
+/// A server that an operator has reported as compromised.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Compromised {
@@ -62,8 +63,8 @@ impl Compromised {
     fn lines(&self) -> Vec<String> {
         let (datacenter, since, reason) = (visible(&self.datacenter), visible(&self.since), visible(&self.reason));
         let name = self.node_name.as_ref().map(|name| format!("{} ", visible(name))).unwrap_or_default();
-        let first = format!("Server {name}({}) of {datacenter} is in other hands since {since}: {reason}", self.node);
-        let waits = self.waits.as_deref().unwrap_or("what it had is being made worthless");
+        let first = format!("Server {name}({}) in datacenter {datacenter} has been marked as compromised since {since}: {reason}", self.node);
+        let waits = self.waits.as_deref().unwrap_or("the keys that it had access to are being replaced");
         vec![first.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
     }
 }
@@ -83,10 +84,10 @@ impl ServerRoot {
         let (id, not_after) = (visible(&self.id), visible(&self.not_after));
         let servers: Vec<String> = self.servers.iter().map(|name| visible(name).to_string()).collect();
         match (&*self.phase, servers.is_empty()) {
-            ("active", _) => format!("Server CA {id}: until {not_after}"),
-            (_, true) => format!("  its retired root {id} is about to leave the bundle"),
+            ("active", _) => format!("Server CA {id}: expires {not_after}"),
+            (_, true) => format!("  retired root {id} is about to be removed from the bundle"),
             (_, false) => {
-                format!("  its retired root {id} is still the issuer of certificates of {}", servers.join(", "))
+                format!("  retired root {id} is still the issuer of the certificates of these servers: {}", servers.join(", "))
             }
         }
     }
@@ -148,7 +149,7 @@ pub(crate) struct Root {
     unattended_leaves: u64,
 }
 
-/// A leaf that somebody has fetched for himself, and that no agent renews.
+/// A leaf certificate that was requested manually, and that no agent renews.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Unattended {
@@ -164,11 +165,12 @@ struct Unattended {
 }
 
 impl Unattended {
-    /// How it is replaced. `carrack leaf get` writes host and directory into the slot; other leaves were made in other ways.
+    /// Describes how to replace the certificate. `carrack leaf get` stores the host and directory in the slot name; a
+    /// certificate without such a slot was requested in another way.
     fn again(&self) -> String {
         let service = match self.identity.parse::<SpiffeId>() {
             Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service,
-            _ => return "getting it again".into(),
+            _ => return "requesting it again".into(),
         };
         match self.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
             Some((host, directory)) => {
@@ -176,7 +178,7 @@ impl Unattended {
                 let command = format!("carrack leaf get {service} --out {}", for_shell(directory));
                 format!("`{}` on {}", visible(&command), visible(host))
             }
-            None => "getting it again as it was made, such as with `carrack sign`,".into(),
+            None => "requesting it again in the original way, such as with `carrack sign`,".into(),
         }
     }
 }
@@ -201,7 +203,7 @@ pub(crate) struct Datacenter {
 }
 
 impl CaStatus {
-    /// The leaves that are issued under another root than the active one and in use, and all that are in use.
+    /// Returns the number of in-use certificates under retired roots, and the total number in use.
     pub(crate) fn to_drain(&self) -> (u64, u64) {
         let current = |root: &Root| root.leaves.iter().fold(0, |sum: u64, left| sum.saturating_add(left.current));
         let sum = |of: &mut dyn Iterator<Item = &Root>| of.map(current).fold(0, u64::saturating_add);
@@ -209,24 +211,25 @@ impl CaStatus {
         (left, sum(&mut self.roots.iter()))
     }
 
-    /// Whether no rotation is under way, and no leaf that is renewed by itself is under a retired root.
+    /// Returns whether no rotation is in progress and no automatically renewed certificate is under a retired root.
     pub(crate) fn is_over(&self) -> bool {
         let unattended = self.roots.iter().map(|root| root.unattended_leaves).fold(0, u64::saturating_add);
         self.rotation.is_none() && self.to_drain().0 <= unattended
     }
 
-    /// Which leaves a retired root keeps that nobody renews by himself, and what to do.
+    /// Returns lines that list the certificates under retired roots that are not renewed automatically, with advice for
+    /// each.
     pub(crate) fn unattended_lines(&self) -> Vec<String> {
         self.roots.iter().flat_map(unattended_lines).collect()
     }
 
-    /// One line for each root that has a revoked issuer, with the steps that remove the root.
+    /// Returns one line for each root that has a revoked issuer, with the steps that remove the root.
     pub(crate) fn revoked_issuer_lines(&self) -> Vec<String> {
         let advice = self.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
         advice.map(|advice| format!("Action required: {}", visible(advice))).collect()
     }
 
-    /// The other datacenters whose leaves retired roots wait for.
+    /// Returns the other datacenters that still use certificates under a retired root.
     fn left_elsewhere(&self) -> Vec<String> {
         let retired = self.roots.iter().filter(|root| root.phase == "retired");
         let left = retired.flat_map(|root| &root.leaves).filter(|left| left.current > 0);
@@ -234,7 +237,7 @@ impl CaStatus {
         names.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Takes over what another datacenter says of its own leaves.
+    /// Merges in the manually requested certificates from another datacenter's status.
     fn add_unattended(&mut self, other: Self) {
         for root in other.roots.into_iter().filter(|root| root.unattended_leaves > 0) {
             if let Some(own) = self.roots.iter_mut().find(|own| own.id == root.id) {
@@ -250,24 +253,23 @@ fn unattended_lines(root: &Root) -> Vec<String> {
         let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
         if leaf.abandoned {
             return format!(
-                "  an agent replaced its certificate for {identity} after a restart, and the old one expires {}; `carrack leaf revoke {serial}` \
-                 releases the root earlier",
+                "  an agent replaced its certificate for {identity} after a restart, and the old one expires {}; `carrack leaf revoke {serial}` lets the root be removed earlier",
                 visible(&leaf.not_after)
             );
         }
         let again = leaf.again();
         format!(
-            "  nobody renews {identity}, which ends {}: {again} replaces it, `carrack leaf revoke {serial}` has it refused",
+            "  the certificate for {identity} is not renewed automatically and expires {}: {again} replaces it, or `carrack leaf revoke {serial}` revokes it",
             visible(&leaf.not_after)
         )
     };
     let more = root.unattended_leaves.saturating_sub(root.unattended.len() as u64);
     let more =
-        (more > 0).then(|| format!("  nobody renews {more} more: `carrack leaf list --root {}`", visible(&root.id)));
+        (more > 0).then(|| format!("  {more} more certificates are not renewed automatically: `carrack leaf list --root {}`", visible(&root.id)));
     root.unattended.iter().map(line).chain(more).collect()
 }
 
-/// Parses a status, and sets the spelling of the service names in the commands that it suggests.
+/// Parses a CA status, and decides whether the suggested commands qualify service names with their namespace.
 async fn parse(answer: &Value, client: &Client) -> Result<CaStatus, CliError> {
     let mut status: CaStatus = client.typed(STATUS, answer)?;
     if status.roots.iter().any(|root| !root.unattended.is_empty()) {
@@ -282,7 +284,8 @@ pub(crate) async fn fetch(client: &Client) -> Result<(CaStatus, Value), CliError
     Ok((parse(&answer, client).await?, answer))
 }
 
-/// The status of the datacenter where roots are rotated, whichever one is asked.
+/// Fetches the CA status of the primary datacenter, which runs rotations, even if the client is connected to a
+/// secondary.
 pub(crate) async fn fetch_of_primary(client: &Client) -> Result<(CaStatus, Value), CliError> {
     let (status, answer) = fetch(client).await?;
     if status.datacenter == status.primary {
@@ -292,12 +295,14 @@ pub(crate) async fn fetch_of_primary(client: &Client) -> Result<(CaStatus, Value
     Ok((parse(&answer, client).await?, answer))
 }
 
-/// The same, while the former root drains: with the leaves of other datacenters that nobody renews.
+/// Like [`fetch_of_primary`]. While the old root drains, also fetches the manually requested certificates of the other
+/// datacenters.
 pub(crate) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value), CliError> {
     let (mut status, answer) = fetch_of_primary(client).await?;
     if status.rotation.is_none() {
         for name in status.left_elsewhere() {
-            // One that does not answer has told how many leaves it has; whose they are is known when it does.
+            // Skip an unreachable datacenter. Its certificate count is already known, and the details are added once it
+            // responds.
             if let Ok(other) = client.read(STATUS, &[("dc", name)]).await {
                 status.add_unattended(parse(&other, client).await?);
             }
@@ -329,41 +334,41 @@ pub(crate) async fn status(
 fn lines(status: &CaStatus) -> Vec<String> {
     let mut lines = Vec::new();
     if status.halted {
-        lines.push("Issuing is halted: `carrack ca unhalt` lets it go on.".to_owned());
+        lines.push("Issuing is halted. Run `carrack ca unhalt` to resume it.".to_owned());
     }
     lines.extend(status.halt_unknown.iter().map(|reason| format!("Issuing has stopped: {}", visible(reason))));
     match (&status.rotation, &status.last_rotation) {
         (Some(rotation), _) => {
             lines.push(format!("Rotation {}: {}", rotation.id, visible(&rotation.phase)));
-            lines.push(format!("  begun at {}: {}", visible(&rotation.began_at), visible(&rotation.cause)));
+            lines.push(format!("  started at {}: {}", visible(&rotation.began_at), visible(&rotation.cause)));
             lines.push(format!("  from {}", visible(&rotation.former_root)));
             lines.extend(rotation.root.iter().map(|root| format!("  to   {}", visible(root))));
             lines.extend(rotation.waits.iter().map(|wait| format!("  waiting: {}", visible(wait))));
-            // Why a step fails its server alone knows.
+            // Only the leader knows why a step fails.
             let leader = status.leader.as_ref().filter(|_| rotation.waits.is_empty());
             lines.extend(leader.map(|leader| {
-                format!("  if it does not go on: {}, which leads, knows why; ask it with --http-addr", visible(leader))
+                format!("  if the rotation makes no progress, query the leader {} with --http-addr to see why", visible(leader))
             }));
             lines.extend(ways(rotation));
         }
         (None, Some(last)) => {
             let ended = last.ended_at.as_deref().unwrap_or_default();
             let how = match &*last.phase {
-                "abandoned" => "was rolled back before it had activated its root,".to_owned(),
+                "abandoned" => "was rolled back, before it activated its new root,".to_owned(),
                 phase => visible(phase).to_string(),
             };
-            lines.push(format!("No rotation is under way; rotation {} {how} at {}.", last.id, visible(ended)));
+            lines.push(format!("No rotation is in progress; rotation {} {how} at {}.", last.id, visible(ended)));
         }
         (None, None) if status.datacenter != status.primary => {
             lines.push(format!("Roots are rotated in the primary datacenter {}.", visible(&status.primary)));
         }
-        (None, None) => lines.push("The root was never rotated.".to_owned()),
+        (None, None) => lines.push("The root has never been rotated.".to_owned()),
     }
     let is_news = |taken: &&Rotation| status.last_rotation.as_ref().is_none_or(|last| last.id < taken.id);
     if let Some(taken) = status.taken_back.as_ref().filter(is_news) {
         let ended = taken.ended_at.as_deref().unwrap_or_default();
         lines.push(format!(
-            "Rotation {} was rolled back at {}, before it had activated its root.",
+            "Rotation {} was rolled back at {}, before it activated its new root.",
             taken.id,
             visible(ended)
         ));
@@ -371,7 +376,7 @@ fn lines(status: &CaStatus) -> Vec<String> {
     if let Some(Following { activation, root, waits }) = &status.following {
         let (primary, root) = (visible(&status.primary), visible(root));
         lines.push(format!(
-            "{primary} has activated {root} (activation {activation}), under which nothing is issued here yet."
+            "The primary {primary} has activated root {root} (activation {activation}), but this datacenter does not issue under it yet."
         ));
         lines.extend(waits.iter().map(|wait| format!("  waiting: {}", visible(wait))));
     }
@@ -379,7 +384,7 @@ fn lines(status: &CaStatus) -> Vec<String> {
         status.rotation.iter().flat_map(|it| &it.waits).chain(status.following.iter().flat_map(|it| &it.waits));
     if let Some(leader) = status.leader.as_ref().filter(|_| under_way.count() > 0) {
         lines.push(format!(
-            "  Servers that do not answer are not waited for: {}, which leads, knows which.",
+            "  Unreachable servers do not block the rotation. The leader {} knows which servers are unreachable.",
             visible(leader)
         ));
     }
@@ -392,10 +397,10 @@ fn lines(status: &CaStatus) -> Vec<String> {
     lines.extend(status.server_roots.iter().map(ServerRoot::line));
     for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {
         let (name, lagging, absent) = (visible(&other.name), other.lagging_agents, other.absent_servers);
-        lines.push(format!("Datacenter {name}: {lagging} agents lag, {absent} servers do not answer."));
+        lines.push(format!("Datacenter {name}: {lagging} agents are behind, {absent} servers are unreachable."));
     }
     for halted in status.datacenters.iter().filter(|it| it.halted && !status.halted) {
-        lines.push(format!("Datacenter {} is halted: it records no issuer and no leaf.", visible(&halted.name)));
+        lines.push(format!("Datacenter {} is halted: it issues no issuer or leaf certificates.", visible(&halted.name)));
     }
     for silent in status.datacenters.iter().filter(|it| it.heard_at.is_none()) {
         lines.push(format!("Datacenter {} has never reported its servers.", visible(&silent.name)));
@@ -403,16 +408,16 @@ fn lines(status: &CaStatus) -> Vec<String> {
     lines
 }
 
-/// How often the root is rotated, and why it is not.
+/// Describes the rotation schedule. `held` is the reason why the schedule is suspended, if it is.
 pub(crate) fn scheduled(period: &str, held: Option<&str>) -> String {
     let period = visible(period);
     match held {
         None => format!("The root is rotated every {period}."),
-        Some(held) => format!("The root would be rotated every {period}, and is not: {}.", visible(held)),
+        Some(held) => format!("The root is scheduled to rotate every {period}, but the schedule is suspended: {}.", visible(held)),
     }
 }
 
-/// What an operator can type now.
+/// Returns the commands that the operator can run in the rotation's current phase.
 fn ways(rotation: &Rotation) -> Vec<String> {
     let (id, former) = (rotation.id, visible(&rotation.former_root));
     let is_activated = rotation.activated_at.is_some();
@@ -420,16 +425,16 @@ fn ways(rotation: &Rotation) -> Vec<String> {
     match &*rotation.phase {
         "paused" => ways.push("  to continue: `carrack ca resume`".to_owned()),
         "halted" => ways.push("  to continue: `carrack ca unhalt`, which resumes all issuing".to_owned()),
-        _ if is_activated => ways.push("  it ends by itself when they have followed".to_owned()),
+        _ if is_activated => ways.push("  the rotation finishes automatically when the other datacenters have activated the new root".to_owned()),
         _ => {}
     }
     let waits_for_partners = rotation.partner_wait_until.is_some();
     if waits_for_partners {
-        ways.push("  to skip the wait for partners: `carrack ca resume --skip-partner-wait`".to_owned());
+        ways.push("  to skip the wait for federated trust domains: `carrack ca resume --skip-partner-wait`".to_owned());
     }
     if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
-        ways.push("  to continue without them: `carrack ca rotate --force-activate`; otherwise it continues when they are back".to_owned());
-        ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    then {}", visible(who))));
+        ways.push("  to continue without waiting: `carrack ca rotate --force-activate`; otherwise the rotation continues when the servers and agents above are reachable again".to_owned());
+        ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    if forced: {}", visible(who))));
     }
     if rotation.irreversible {
         return ways;
@@ -444,23 +449,23 @@ fn ways(rotation: &Rotation) -> Vec<String> {
 }
 
 fn root_lines(root: &Root) -> Vec<String> {
-    let bridge = if root.bridge.is_some() { ", with a bridge" } else { "" };
+    let bridge = if root.bridge.is_some() { ", cross-signed" } else { "" };
     let (id, phase, since, end) =
         (visible(&root.id), visible(&root.phase), visible(&root.since), visible(&root.not_after));
     let mut lines = vec![
         format!("\nRoot {id}"),
-        format!("  {phase} since {since}, {}{bridge}, ends {end}", visible(&root.key_type)),
+        format!("  {phase} since {since}, {}{bridge}, expires {end}", visible(&root.key_type)),
     ];
     lines.extend(root.tainted.iter().map(|reason| format!("  tainted: {}", visible(reason))));
     for left in root.leaves.iter().filter(|left| left.unexpired > 0) {
         let last = left
             .last_not_after
             .as_deref()
-            .map_or_else(String::new, |last| format!(", the last ends {}", visible(last)));
+            .map_or_else(String::new, |last| format!("; the last expires {}", visible(last)));
         let (datacenter, current, unexpired) = (visible(&left.datacenter), left.current, left.unexpired);
-        lines.push(format!("  {datacenter}: {current} leaves in use, {unexpired} that have not ended{last}"));
+        lines.push(format!("  {datacenter}: {current} certificates in use, {unexpired} unexpired{last}"));
     }
-    lines.extend(root.waits.iter().map(|wait| format!("  stays: {}", visible(wait))));
+    lines.extend(root.waits.iter().map(|wait| format!("  not removed yet: {}", visible(wait))));
     lines.extend(unattended_lines(root));
     lines
 }

@@ -1,5 +1,5 @@
-//! `carrack ca status --watch` and `carrack ca rotate --watch`: a rotation until the former root has drained, beside the handshakes of
-//! workloads that go on meanwhile.
+//! `carrack ca status --watch` and `carrack ca rotate --watch`: shows a rotation's progress until the old root has
+//! drained, along with the results of optional mTLS handshake probes.
 
 use std::{io::IsTerminal, sync::Arc, time::Duration};
 
@@ -17,18 +17,19 @@ use crate::cli::{
     probe::{Prober, Target, View},
 };
 
-/// How long `--watch` bears that nobody answers.
+/// How long `--watch` keeps retrying while status requests fail.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often `--watch` looks.
+/// Interval between status polls.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// How long each pair of workloads may take until its first handshake: a leaf is there within a second, or its agent does not answer.
+/// Time limit for the first handshake of every pair of workloads. A reachable agent returns a certificate within a
+/// second.
 const FIRST_ROUND_WITHIN: Duration = Duration::from_secs(5);
 
-/// The workloads that connect to each other while a rotation is watched.
+/// The flags that select workloads for mTLS handshake probes during a rotation.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ProbeArguments {
-    /// With --watch: a workload, with the address of its agent, which gives its leaf to this command's token; give two or more, and they
-    /// connect to each other meanwhile
+    /// With --watch: a service to probe and the address of its agent. Specify two or more to test mTLS handshakes
+    /// between them during the rotation. This command's token must be allowed to request their certificates
     #[arg(
         long,
         value_name = "SERVICE@AGENT_URL",
@@ -55,14 +56,14 @@ impl ProbeArguments {
     }
 }
 
-/// Watches a rotation.
+/// The state of a `--watch` session.
 pub(crate) struct Watch<'a> {
     client: &'a Client,
     probing: Option<(Prober, View)>,
 }
 
 impl<'a> Watch<'a> {
-    /// Begins with the handshakes.
+    /// Starts the handshake probes, if any, and waits for their first round.
     pub(crate) async fn start(probes: &ProbeArguments, client: &'a Client) -> Result<Self, CliError> {
         let prober = probes.start(client)?;
         if let Some(prober) = &prober {
@@ -71,7 +72,8 @@ impl<'a> Watch<'a> {
         Ok(Self { client, probing: prober.map(|prober| (prober, View::default())) })
     }
 
-    /// Shows the rotation until it is over, a line whenever something has changed, and at the end how the handshakes went.
+    /// Prints the rotation's progress whenever it changes, until the rotation has finished. Then prints a summary of
+    /// the handshake probes.
     pub(crate) async fn run(mut self, output: &mut Output<'_>) -> Result<(), CliError> {
         let ended = self.look_on(output).await;
         let Some((prober, view)) = self.probing else { return ended };
@@ -90,7 +92,7 @@ impl<'a> Watch<'a> {
         loop {
             let (status, answer) = match fetch_draining(self.client).await {
                 Ok(fetched) => fetched,
-                // A leader that falls is one of the things that are looked at here.
+                // Tolerate temporary errors, because watching a rotation through a leader failure is an intended use.
                 Err(error) if failing_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE => return Err(error),
                 Err(_) => {
                     sleep(WATCH_EVERY).await;
@@ -130,7 +132,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// The line about the handshakes, what is new of failures, and both for programs.
+    /// Returns the handshake status line, messages about new failures, and the same information as JSON.
     fn handshakes(&mut self) -> (Vec<String>, Vec<String>, Option<Value>) {
         let Some((prober, view)) = &mut self.probing else { return Default::default() };
         let seen = prober.seen();
@@ -139,7 +141,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// The server's answer, with what this command has seen beside it.
+/// Adds the handshake probe results to the server's JSON response.
 fn with_handshakes(mut answer: Value, handshakes: Option<Value>) -> Value {
     if let (Some(answer), Some(handshakes)) = (answer.as_object_mut(), handshakes) {
         answer.insert("Handshakes".into(), handshakes);
@@ -147,13 +149,13 @@ fn with_handshakes(mut answer: Value, handshakes: Option<Value>) -> Value {
     answer
 }
 
-/// On a terminal: lines that change, with the part of the leaves in use that is under the active root.
+/// A terminal progress bar that shows the share of in-use certificates under the active root.
 struct Bar(ProgressBar);
 
 impl Bar {
     fn new() -> Self {
         let bar = ProgressBar::new(0);
-        let style = ProgressStyle::with_template("{bar:24} {pos} of {len} leaves  {msg}");
+        let style = ProgressStyle::with_template("{bar:24} {pos} of {len} certificates  {msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         Self(bar)
     }
@@ -171,7 +173,8 @@ impl Drop for Bar {
     }
 }
 
-/// How far a rotation is, in a line. `rate`: how many leaves a second leave the retired roots.
+/// Formats the rotation's progress as one line. `rate` is the number of certificates per second that move off the
+/// retired roots.
 pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
     let (left, all) = status.to_drain();
     match &status.rotation {
@@ -182,29 +185,29 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
             format!("rotation {}: {}: {}", rotation.id, visible(&rotation.phase), visible(&rotation.waits.join("; ")))
         }
         None if left > 0 && status.is_over() => {
-            format!("all leaves that are renewed by themselves are under the active root; {left} of {all} are not")
+            format!("all automatically renewed certificates are under the active root; {left} of {all} certificates need manual renewal")
         }
         None if left > 0 && rate > 0.0 => {
             let eta = left as f64 / rate;
-            format!("draining: {left} of {all} leaves still under retired roots; {rate:.0}/s, about {eta:.0} s to go")
+            format!("draining: {left} of {all} certificates still under retired roots; {rate:.0}/s, about {eta:.0} s remaining")
         }
-        None if left > 0 => format!("draining: {left} of {all} leaves still under retired roots"),
+        None if left > 0 => format!("draining: {left} of {all} certificates still under retired roots"),
         None => {
             let last = status.last_rotation.as_ref();
             let ended =
                 last.map_or_else(String::new, |last| format!("rotation {} {}: ", last.id, visible(&last.phase)));
-            format!("{ended}all {all} leaves in use are under the active root")
+            format!("{ended}all {all} certificates in use are under the active root")
         }
     }
 }
 
-/// What is left under each retired root in each datacenter, a line each.
+/// Returns one line for each retired root and datacenter, with the number of certificates still in use.
 pub(crate) fn left_lines(status: &CaStatus) -> Vec<String> {
     let retired = status.roots.iter().filter(|root| root.phase == "retired");
     let left = retired.flat_map(|root| root.leaves.iter().map(move |left| (root, left)));
     let left = left.filter(|(_, left)| left.current > 0);
     let left = left.map(|(root, left)| {
-        format!("{}: {} leaves in use under {}", visible(&left.datacenter), left.current, visible(&root.id))
+        format!("{}: {} certificates in use under {}", visible(&left.datacenter), left.current, visible(&root.id))
     });
     let advice = if status.is_over() { status.revoked_issuer_lines() } else { Vec::new() };
     left.chain(status.unattended_lines()).chain(advice).collect()

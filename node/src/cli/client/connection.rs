@@ -1,4 +1,5 @@
-//! Which server a command speaks to, with which token, trusting which CA: flags, then `CARRACK_*`, then Consul's names for the same.
+//! Resolves the server address, token, trusted CAs and namespace of a command. Flags take precedence over `CARRACK_*`
+//! variables, which take precedence over Consul's variables.
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
@@ -6,40 +7,42 @@ use carrack_authority::{redacted::Given, spiffe::Name};
 
 use crate::cli::{error::CliError, files, namespace::scope::NamespaceSelection};
 
-/// The address without any setting.
+/// The server address if no flag or variable sets one.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:8500";
 
-/// The flags that say where a command's server is. Each has a variable, and Consul's variable behind it.
+/// The global connection flags. Each falls back to a `CARRACK_*` variable, and then to Consul's equivalent.
 #[derive(Clone, Default, clap::Args)]
 pub struct ConnectionArgs {
     /// Address of a server's HTTP API [env: CARRACK_HTTP_ADDR, CONSUL_HTTP_ADDR; default: http://127.0.0.1:8500]
     #[arg(long, global = true, value_name = "ADDRESS", help_heading = "Connection")]
     pub http_addr: Option<String>,
-    /// Secret of the token to act with; @FILE reads it from a file [env: CARRACK_TOKEN, CONSUL_HTTP_TOKEN]
+    /// Secret of the ACL token to authenticate with; @FILE reads it from a file [env: CARRACK_TOKEN, CONSUL_HTTP_TOKEN]
     #[arg(long, global = true, value_name = "SECRET", help_heading = "Connection")]
     pub token: Option<String>,
-    /// PEM file of the CAs to trust for https, or a directory of such files [env: CARRACK_CACERT, CONSUL_CACERT, CONSUL_CAPATH]
+    /// PEM file with the CA certificates to trust for HTTPS, or a directory of such files [env: CARRACK_CACERT,
+    /// CONSUL_CACERT, CONSUL_CAPATH]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Connection")]
     pub cacert: Option<PathBuf>,
-    /// Namespace for commands that act on services, intentions or ACLs; `*` lists all namespaces [env: CARRACK_NAMESPACE, CONSUL_NAMESPACE; default: the token's]
+    /// Namespace for commands that act on services, intentions or ACLs; `*` lists all namespaces [env:
+    /// CARRACK_NAMESPACE, CONSUL_NAMESPACE; default: the token's namespace]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
     pub namespace: Option<String>,
 }
 
-/// Where a command's server is.
+/// The resolved connection settings of a command.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Connection {
-    /// `http://host:port` or `https://host:port`, without a slash at the end.
+    /// `http://host:port` or `https://host:port`, without a trailing slash.
     pub address: String,
     /// The token's secret.
     pub token: Option<String>,
-    /// The file of the CAs to trust.
+    /// The file or directory with the CA certificates to trust.
     pub cacert: Option<PathBuf>,
-    /// The namespace of what commands are about; `None`: the token's.
+    /// The namespace that the command acts on. `None` means the token's namespace.
     pub namespace: Option<String>,
 }
 
-/// The secret stays out of logs and panics.
+/// Omits the token's secret, to keep it out of logs and panic messages.
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = self.token.as_ref().map(|_| "...");
@@ -48,14 +51,14 @@ impl fmt::Debug for Connection {
 }
 
 impl ConnectionArgs {
-    /// The connection that flags and environment give.
+    /// Resolves the connection settings from the flags and the environment.
     pub fn resolve(&self, environment: &BTreeMap<String, String>) -> Result<Connection, CliError> {
-        // An empty variable is one that is not set, and white space around a value comes from a file or a shell.
+        // An empty variable counts as unset. Surrounding whitespace is trimmed, since it comes from a file or a shell.
         let set = |name: &str| environment.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
         let variable = |ours: &str, consuls: &str| set(ours).or_else(|| set(consuls)).map(str::to_owned);
         let own = self.http_addr.clone().or_else(|| set("CARRACK_HTTP_ADDR").map(str::to_owned));
         let is_tls = set("CONSUL_HTTP_SSL").map(truth).transpose()?.unwrap_or_default();
-        // Consul's clients never go back to plain HTTP where TLS is asked for, whatever its address says.
+        // As in Consul's clients, `CONSUL_HTTP_SSL` forces HTTPS even if `CONSUL_HTTP_ADDR` starts with `http://`.
         let consuls = set("CONSUL_HTTP_ADDR").map(|text| match text.strip_prefix("http://").filter(|_| is_tls) {
             Some(rest) => format!("https://{rest}"),
             None => text.to_owned(),
@@ -70,14 +73,14 @@ impl ConnectionArgs {
         };
         let namespace = self.validated_namespace(environment)?;
         let address = normalised(address.as_deref().unwrap_or(DEFAULT_ADDRESS), is_tls)?;
-        // The directory of a Consul that was here matters where there is somebody to trust.
+        // `CONSUL_CAPATH` may be left over from a Consul installation, so it is read only for HTTPS addresses.
         let directory = || set("CONSUL_CAPATH").filter(|_| address.starts_with("https://")).map(str::to_owned);
         let cacert = variable("CARRACK_CACERT", "CONSUL_CACERT").or_else(directory);
         let cacert = self.cacert.clone().or_else(|| cacert.map(PathBuf::from));
         Ok(Connection { address, token, cacert, namespace })
     }
 
-    /// The namespace that flags and environment select, for commands that do not connect to a server.
+    /// Returns the namespace that the flags and environment select, for commands that do not connect to a server.
     pub(crate) fn selection(&self, environment: &BTreeMap<String, String>) -> Result<NamespaceSelection, CliError> {
         Ok(NamespaceSelection::from_validated(self.validated_namespace(environment)?.as_deref()))
     }
@@ -88,19 +91,20 @@ impl ConnectionArgs {
     }
 }
 
-/// The name and value of the environment variable that selects the namespace, if one is set.
+/// Returns the name and value of the environment variable that selects the namespace, if one is set.
 pub(crate) fn namespace_variable(environment: &BTreeMap<String, String>) -> Option<(&'static str, &str)> {
     let variables = ["CARRACK_NAMESPACE", "CONSUL_NAMESPACE"].into_iter();
     variables.filter_map(|name| Some((name, environment.get(name)?.trim()))).find(|(_, value)| !value.is_empty())
 }
 
-/// Whether TLS is asked for. Go's tools take a word that they do not know for no, with a warning; what people mean by it is read here.
+/// Parses the value of `CONSUL_HTTP_SSL`. Go tools treat an unknown word such as `yes` as false and print a warning.
+/// This function accepts the common spellings and rejects the rest.
 fn truth(text: &str) -> Result<bool, CliError> {
     match text.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
         "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
         _ => Err(CliError::usage(
-            format!("CONSUL_HTTP_SSL is `{}`, which says neither yes nor no", Given::new(text)),
+            format!("CONSUL_HTTP_SSL is `{}`, which is not a boolean", Given::new(text)),
             "set it to true or false",
         )),
     }
@@ -110,25 +114,26 @@ fn checked_namespace(text: &str) -> Result<String, CliError> {
     let text = text.to_ascii_lowercase();
     if text != "*" {
         Name::parse_namespace(&text).map_err(|error| {
-            CliError::usage(error.to_string(), "`carrack namespace list` shows those that are there")
+            CliError::usage(error.to_string(), "`carrack namespace list` shows the existing namespaces")
         })?;
     }
     Ok(text)
 }
 
-/// An address with its scheme and without a slash at the end. Consul's tools take `host:port` too.
+/// Validates an address and returns it with a scheme and without a trailing slash. Accepts a bare `host:port`, as
+/// Consul's tools do.
 pub(crate) fn normalised(text: &str, is_tls: bool) -> Result<String, CliError> {
     if let Some((before, host)) = text.rsplit_once('@') {
-        // A user and a password, which are not repeated.
+        // The text before the `@` may be a user name and password, so the error omits it.
         let scheme = before.split_once("://").map(|(scheme, _)| format!("{scheme}://")).unwrap_or_default();
-        let what = format!("the address `{scheme}...@{host}` has something before the `@`");
-        return Err(CliError::usage(what, "leave that out; a token is given with --token or CARRACK_TOKEN"));
+        let what = format!("the address `{scheme}...@{host}` contains credentials before the `@`, which are not supported");
+        return Err(CliError::usage(what, "remove them from the address, and pass a token with --token or CARRACK_TOKEN"));
     }
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
         Some((scheme, _)) => {
             return Err(CliError::usage(
-                format!("the address `{text}` has the scheme `{scheme}`"),
+                format!("the address `{text}` has the unsupported scheme `{scheme}`"),
                 "use http://127.0.0.1:8500 or https://host:8501",
             ));
         }
@@ -137,12 +142,12 @@ pub(crate) fn normalised(text: &str, is_tls: bool) -> Result<String, CliError> {
     };
     let rest = rest.trim_end_matches('/');
     if rest.is_empty() || rest.contains(['/', '?', '#', ' ']) {
-        let what = format!("the address `{text}` is no host with a port");
+        let what = format!("the address `{text}` is not a valid host and port");
         return Err(CliError::usage(what, "use http://127.0.0.1:8500 or https://host:8501"));
     }
     if scheme == "http" && !is_loopback(rest) {
-        let what = format!("plain HTTP to `{rest}` would send the token in clear");
-        return Err(CliError::usage(what, format!("use https://{rest}, port 8501, with --cacert")));
+        let what = format!("plain HTTP to `{rest}` would send the token in cleartext");
+        return Err(CliError::usage(what, format!("use https://{rest} with --cacert; the default HTTPS port is 8501")));
     }
     Ok(format!("{scheme}://{rest}"))
 }

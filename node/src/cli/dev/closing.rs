@@ -1,4 +1,4 @@
-//! The closing lines of `carrack dev`: what was shown, and what to try next.
+//! The summary that `carrack dev` prints after startup: the demo's results, the addresses, and commands to try next.
 
 use std::io::Write;
 
@@ -8,11 +8,11 @@ use super::{
     sample::Shown,
 };
 
-/// Requests that the rule in the lines to try lets through.
+/// The L7 permissions for the example intention in the suggested commands.
 const PERMISSIONS: &str = r#"[{"Action":"allow","HTTP":{"PathPrefix":"/v1","Methods":["GET"]}}]"#;
 
 impl Dev {
-    /// Tells it.
+    /// Prints the summary.
     pub(super) fn close(&self, token: &str, shown: &Shown, output: &mut (dyn Write + Send)) -> Result<(), DevError> {
         let text = format!("{}\n{}\n{}", self.seen(shown), self.places(token), self.next(shown));
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
@@ -25,8 +25,7 @@ impl Dev {
         let explanation: String = explanation.lines().map(|line| format!("      {line}\n")).collect();
         let explanation = explanation.replace("      \n", "\n");
         format!(
-            "\nDatacenters: {datacenters}, with {servers} servers and an agent each, in this process; every server issues.\n\n\
-             {handshake}\n{decisions}\n  carrack intention explain {CALLER} {SERVICE}\n{explanation}"
+            "\nDatacenters: {datacenters}, each with {servers} servers and an agent, running in this process; every server issues certificates.\n\n{handshake}\n{decisions}\n  carrack intention explain {CALLER} {SERVICE}\n{explanation}"
         )
     }
 
@@ -37,11 +36,7 @@ impl Dev {
             all.collect::<Vec<_>>().join(" ")
         };
         format!(
-            "  HTTP API          {}\n  \
-             Agents            {}\n  \
-             Management token  {token}\n  \
-             Data              {} (recovery key: {RECOVERY})\n  \
-             Leaves            {SERVICE}/{SERVICE}.pem and {CALLER}/{CALLER}.pem there, each with its key and roots\n",
+            "  HTTP API          {}\n  Agents            {}\n  Management token  {token}\n  Data              {} (recovery key: {RECOVERY})\n  Certificates      {SERVICE}/{SERVICE}.pem and {CALLER}/{CALLER}.pem in that directory, each with its key and roots\n",
             each(&|position| self.address(position)),
             each(&|position| self.agent_address(position)),
             self.directory.display()

@@ -1,4 +1,5 @@
-//! A datacenter as an operator forms it: the first server begins, the others and an agent join with a one-time token each.
+//! Starts a development datacenter in the same way as an operator would. The first server bootstraps it, and the other
+//! servers and the agent join with one-time tokens.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,12 +23,12 @@ use tokio::time::{Instant, sleep};
 
 use super::{DATACENTER_STEP, DevError, FORM_WITHIN, PORT_STEP, Progress, SERVERS, layout::Dev};
 
-/// How often something is looked at that is waited for.
+/// Interval between checks of a condition that is being waited for.
 pub(super) const LOOK: Duration = Duration::from_millis(50);
-/// The name of the host of each datacenter's agent.
+/// The node name of each datacenter's agent.
 const HOST: &str = "host";
 
-/// A datacenter that has formed.
+/// A running development datacenter.
 pub(super) struct Datacenter {
     pub(super) name: Name,
     pub(super) position: u8,
@@ -36,14 +37,14 @@ pub(super) struct Datacenter {
 }
 
 impl Dev {
-    /// One datacenter: a secondary of the primary if there is one.
+    /// Starts one datacenter. It becomes a secondary of `primary` if that is given.
     pub(super) async fn form(
         &self,
         position: u8,
         primary: Option<&Datacenter>,
         progress: &mut dyn Progress,
     ) -> Result<Datacenter, DevError> {
-        let name = Name::parse("datacenter", &format!("dc{}", position + 1)).expect("the names are in the grammar");
+        let name = Name::parse("datacenter", &format!("dc{}", position + 1)).expect("generated datacenter names are valid");
         let mut servers: Vec<Server> = Vec::new();
         let count = usize::from(self.options.servers);
         for (place, server) in SERVERS.into_iter().take(count).enumerate() {
@@ -60,10 +61,10 @@ impl Dev {
                     Start::BootstrapSecondary(made.0)
                 }
                 (true, Some(first), _) => {
-                    // It answers who joins with the certificate that it then has.
+                    // Wait until the first server has its certificate, which it presents to the joining server.
                     let joined = servers.len();
                     wait_until(&name, || is_complete(first, joined), || incomplete(&servers, joined)).await?;
-                    let node = Name::parse("node name", server).expect("the names are in the grammar");
+                    let node = Name::parse("node name", server).expect("the built-in server names are valid");
                     let made = create_join_token(first.context(), node, FORM_WITHIN, None).await;
                     Start::Join(made.map_err(|source| DevError::JoinToken { name: shown.clone(), source })?.0)
                 }
@@ -74,14 +75,14 @@ impl Dev {
             let started = Server::start(config, start, ports).await;
             servers.push(started.map_err(|source| DevError::Start { name: shown, source: Box::new(source) })?);
         }
-        progress.begin(&format!("datacenter {name}: {count} voters, each with an issuer"));
+        progress.begin(&format!("datacenter {name}: waiting for {count} voters, each with an issuer"));
         let is_formed = || servers.iter().all(|server| is_complete(server, count));
         wait_until(&name, is_formed, || incomplete(&servers, count)).await?;
         let agent = self.agent(&name, position, &servers[0], progress).await?;
         Ok(Datacenter { name, position, servers, agent })
     }
 
-    /// The agent of a host beside the servers, when it serves.
+    /// Starts the datacenter's agent and waits until it is ready to serve.
     async fn agent(
         &self,
         datacenter: &Name,
@@ -95,7 +96,7 @@ impl Dev {
         let join = match is_new {
             false => None,
             true => {
-                let host = Name::parse("node name", HOST).expect("the name is in the grammar");
+                let host = Name::parse("node name", HOST).expect("the built-in node name is valid");
                 let made = create_agent_token(server.context(), host, FORM_WITHIN).await;
                 Some(made.map_err(|source| DevError::AgentToken { name: datacenter.clone(), source })?.0)
             }
@@ -115,7 +116,7 @@ impl Dev {
         let agent = started.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         let socket = SocketSettings {
             path: self.socket(datacenter.as_str())?,
-            auth_method: Name::parse("auth method", UNIX).expect("the name is in the grammar"),
+            auth_method: Name::parse("auth method", UNIX).expect("the built-in auth method name is valid"),
             bearer_token_file: None,
         };
         let served = agent.serve_socket(socket, &AgentPorts::of_machine());
@@ -127,13 +128,13 @@ impl Dev {
         Ok(agent)
     }
 
-    /// What each server and each agent may have open: they share this process.
+    /// Returns the file descriptor budget of one server or agent. All of them share this process's limit.
     fn open_files(&self) -> OpenFiles {
         let count = usize::from(self.options.datacenters) * (usize::from(self.options.servers) + 1);
         OpenFiles::of_process().part_of(count)
     }
 
-    /// The configuration of one server, by the settings that an operator would give.
+    /// Builds the configuration of one server from the same settings that an operator would pass.
     fn config(&self, datacenter: &Name, position: u8, place: usize) -> Result<Config, DevError> {
         let place_step = u16::try_from(place).unwrap_or_default() * PORT_STEP;
         let step = place_step + u16::from(position) * DATACENTER_STEP + self.options.port_offset;
@@ -157,14 +158,14 @@ impl Dev {
 }
 
 impl Datacenter {
-    /// Ends the agent, then the servers.
+    /// Stops the agent, then the servers.
     pub(super) async fn stop(self) {
         self.agent.stop().await;
         futures::future::join_all(self.servers.into_iter().map(Server::stop)).await;
     }
 }
 
-/// Whether this server sees every server vote and issue, itself too, and is certified.
+/// Returns whether this server sees `count` voters and live issuers, and has its own issuer and server certificate.
 fn is_complete(server: &Server, count: usize) -> bool {
     let context = server.context();
     let issuing = context.replica.state();
@@ -175,7 +176,7 @@ fn is_complete(server: &Server, count: usize) -> bool {
         && issuing.state.member(context.identity.node).is_some_and(|member| member.certificate.is_some())
 }
 
-/// What is still missing, in words.
+/// Describes the servers that are not ready yet.
 fn incomplete(servers: &[Server], count: usize) -> String {
     let mut texts = Vec::new();
     for server in servers.iter().filter(|server| !is_complete(server, count)) {
@@ -194,7 +195,7 @@ fn incomplete(servers: &[Server], count: usize) -> String {
     texts.join(" | ")
 }
 
-/// Looks until it is so.
+/// Polls until `is_so` returns true. On timeout, fails with the description from `state`.
 pub(super) async fn wait_until(
     name: &Name,
     is_so: impl Fn() -> bool,

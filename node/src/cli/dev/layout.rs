@@ -1,4 +1,4 @@
-//! Where everything of `carrack dev` is: its directory with the files that a reader needs, and the addresses.
+//! The directory layout, generated files and listen addresses of `carrack dev`.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -16,23 +16,23 @@ use crate::cli::{
     probe::Target,
 };
 
-/// The file with the address, the token, the server CA and the workloads to probe with for a second terminal.
+/// The file to `source` in a second terminal. It exports the address, the token, the server CA and the probe targets.
 pub(super) const ENVIRONMENT: &str = "env";
 /// The file with the management token.
 const TOKEN: &str = "management.token";
 /// The file with the recovery key.
 pub(super) const RECOVERY: &str = "recovery.key";
-/// Where the first server of the first datacenter answers HTTP.
+/// The HTTP port of the first server of the first datacenter.
 const HTTP_PORT: u16 = 8500;
 
-/// What is run, and where it is kept.
+/// The options and data directory of a development environment.
 pub(super) struct Dev {
     pub(super) directory: PathBuf,
     pub(super) options: DevOptions,
 }
 
 impl Dev {
-    /// The public half of the recovery key, which is made at the first start.
+    /// Returns the recovery recipient (the public key). The recovery key is generated on the first start.
     pub(super) fn recovery(&self) -> Result<String, DevError> {
         let sealer = carrack_base::keys::sealing::AgeSealer;
         let path = self.directory.join(RECOVERY);
@@ -43,16 +43,16 @@ impl Dev {
         let identity = sealer.generate().map_err(DevError::Recovery)?;
         let text = format!("# Opens the root keys of this development datacenter (age).\n{}\n", identity.expose_text());
         self.write(RECOVERY, text.as_bytes())?;
-        tracing::debug!(path = %path.display(), "the recovery key");
+        tracing::debug!(path = %path.display(), "generated the recovery key");
         Ok(identity.recipient().to_string())
     }
 
-    /// The management token: that of the last start, or a new one.
+    /// Returns the management token from the previous run, or bootstraps the ACL system to create one.
     pub(super) async fn management_token(&self, progress: &mut dyn Progress) -> Result<Zeroizing<String>, DevError> {
         if let Some(token) = self.read(TOKEN)? {
             return Ok(Zeroizing::new(token.trim().to_owned()));
         }
-        progress.begin("a management token");
+        progress.begin("creating a management token");
         let client = self.client(0, None)?;
         let made: Value = client.write("/v1/acl/bootstrap", &json!({})).await?;
         let secret = Zeroizing::new(made["SecretID"].as_str().unwrap_or_default().to_owned());
@@ -60,7 +60,7 @@ impl Dev {
         Ok(secret)
     }
 
-    /// Writes the file that a second terminal reads.
+    /// Writes the `env` file for use in a second terminal.
     pub(super) fn write_environment(&self, token: &str) -> Result<(), DevError> {
         let text = format!(
             "export CARRACK_HTTP_ADDR='{}'\nexport CARRACK_TOKEN='{token}'\nexport CARRACK_CACERT='{}'\nexport CARRACK_PROBE='{}'\nexport SPIFFE_ENDPOINT_SOCKET='unix://{}'\n",
@@ -72,7 +72,8 @@ impl Dev {
         self.write(ENVIRONMENT, text.as_bytes())
     }
 
-    /// The socket of a datacenter's agent. Its path has to be short, which that of the directory may not be.
+    /// Returns the socket path of a datacenter's agent. Unix socket paths are limited in length, so this falls back to
+    /// the system's temporary directory if the data directory's path is too long.
     pub(super) fn socket(&self, datacenter: &str) -> Result<PathBuf, DevError> {
         let beside = self.absolute()?.join(datacenter).join("agent.sock");
         Ok(match beside.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
@@ -81,22 +82,22 @@ impl Dev {
         })
     }
 
-    /// The directory, for whoever is somewhere else.
+    /// Returns the absolute path of the data directory, for use from other working directories.
     fn absolute(&self) -> Result<PathBuf, DevError> {
         std::path::absolute(&self.directory).map_err(|source| DevError::File { path: self.directory.clone(), source })
     }
 
-    /// Where the first server of a datacenter answers.
+    /// Returns the HTTP API URL of a datacenter's first server.
     pub(super) fn address(&self, position: u8) -> String {
         format!("http://127.0.0.1:{}", self.port(position))
     }
 
-    /// Where the agent of a datacenter listens: beside the most servers that there may be.
+    /// Returns the listen address of a datacenter's agent. Its port follows the range reserved for servers.
     pub(super) fn agent_listens(&self, position: u8) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port(position) + u16::from(SERVERS_MAX) * PORT_STEP))
     }
 
-    /// Where the agent of a datacenter answers.
+    /// Returns the HTTP API URL of a datacenter's agent.
     pub(super) fn agent_address(&self, position: u8) -> String {
         format!("http://{}", self.agent_listens(position))
     }
@@ -105,12 +106,12 @@ impl Dev {
         HTTP_PORT + self.options.port_offset + u16::from(position) * DATACENTER_STEP
     }
 
-    /// A client of the first server of a datacenter.
+    /// Returns a client for a datacenter's first server.
     pub(super) fn client(&self, position: u8, token: Option<&str>) -> Result<Client, DevError> {
         client(self.address(position), token)
     }
 
-    /// A client of the agent of a datacenter.
+    /// Returns a client for a datacenter's agent.
     pub(super) fn agent_client(&self, position: u8, token: &str) -> Result<Client, DevError> {
         client(self.agent_address(position), Some(token))
     }

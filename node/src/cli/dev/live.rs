@@ -1,4 +1,5 @@
-//! What `carrack dev` shows during a rotation: its phase, the handshakes of the sample services, and what is left under the former root.
+//! The live output of `carrack dev` during a root rotation: the phase, the sample services' handshake results, and the
+//! certificates still under the old root.
 
 use std::{io::Write, sync::Arc, time::Duration};
 
@@ -21,14 +22,14 @@ use crate::cli::{
     probe::{Prober, Seen, Target, View},
 };
 
-/// Between two reports of one phase: what is counted in it changes all the time.
+/// Minimum interval between reports within one phase, during which the counters change constantly.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 impl Dev {
-    /// The sample services: the one of the first datacenter, and its caller in each other one.
+    /// Returns the probe targets: the sample service in the first datacenter, and its caller in every other datacenter.
     pub(super) fn targets(&self) -> Vec<Target> {
         let target = |service: &str, position: u8| {
-            let service = Name::parse("service", service).expect("the names are in the grammar");
+            let service = Name::parse("service", service).expect("the sample service names are valid");
             Target::new(service, self.agent_address(position))
         };
         let last = self.options.datacenters - 1;
@@ -36,7 +37,7 @@ impl Dev {
         std::iter::once(target(SERVICE, 0)).chain(callers).collect()
     }
 
-    /// Lets the sample services connect to each other.
+    /// Starts the prober that runs mTLS handshakes between the sample services.
     pub(super) fn prober(&self, token: &str) -> Result<Prober, DevError> {
         let client = self.client(0, Some(token))?;
         let with_client = |target: Target| Ok((target.clone(), client.at(target.agent().to_owned())?));
@@ -46,7 +47,7 @@ impl Dev {
         Ok(prober)
     }
 
-    /// Shows each rotation, from its beginning until the former root has drained. Without end.
+    /// Prints the progress of each rotation until the old root has drained. Runs until the future is dropped.
     pub(super) async fn live(
         &self,
         primary: &Datacenter,
@@ -56,13 +57,13 @@ impl Dev {
         output: &mut (dyn Write + Send),
     ) -> Result<(), DevError> {
         let client = self.client(0, Some(token))?;
-        // What was under way at the last stop goes on.
+        // A rotation that was in progress at the last shutdown resumes, so check for one first.
         let mut live = Live::begin(&prober.seen(), false);
         loop {
             let lines = live.look(&client, prober).await;
             if !lines.is_empty() {
                 let text: String = lines.iter().map(|line| format!("{}\n", visible(line))).collect();
-                // Where nobody reads any more, the datacenters run on.
+                // Ignore write errors: the datacenters keep running if standard output is closed.
                 steps.aside(&mut || drop(output.write_all(text.as_bytes()).and_then(|()| output.flush())));
             }
             prober.set_quiet(live.is_over);
@@ -77,19 +78,19 @@ impl Dev {
     }
 }
 
-/// The numbers of the rotation under way and of the last one.
+/// The IDs of the current and the most recent rotation.
 type Numbers = (Option<u64>, Option<u64>);
 
-/// As the server has them that is asked for the status, too.
+/// Reads the rotation IDs from the same server that handles the status requests.
 fn numbers(primary: &Datacenter) -> Numbers {
     let state = primary.servers[0].context().replica.state();
     (state.state.rotation().map(|it| it.id.0), state.state.last_rotation().map(|it| it.rotation.id.0))
 }
 
-/// What was shown of one rotation.
+/// Tracks the output already printed for one rotation.
 struct Live {
     view: View,
-    /// Whether there is something to show, even if it is over already.
+    /// Whether to report this rotation, even if it has already finished.
     is_shown: bool,
     phase: Option<String>,
     shown: Vec<String>,
@@ -112,12 +113,13 @@ impl Live {
     }
 
     async fn look(&mut self, client: &Client, prober: &Prober) -> Vec<String> {
-        // A leader that falls is one of the things that are looked at here.
+        // Ignore errors, because watching a rotation through a leader failure is an intended use.
         let Ok((status, _)) = fetch_of_primary(client).await else { return Vec::new() };
         self.report(&status, &prober.seen(), Instant::now())
     }
 
-    /// The lines to show now: at once when the phase is another one, else at most once a second.
+    /// Returns the lines to print now. A phase change is reported immediately, and other changes at most once per
+    /// second.
     fn report(&mut self, status: &CaStatus, seen: &Seen, now: Instant) -> Vec<String> {
         let look = self.view.look(seen, now);
         let number = |rotation: &Option<Rotation>| rotation.as_ref().map(|rotation| rotation.id);

@@ -1,5 +1,5 @@
-//! What the datacenters are shown with: a service of the one connects to a service of the other, with leaves from the agents of their
-//! hosts, and the agents decide who may.
+//! The demo that `carrack dev` runs. A service in one datacenter connects to a service in another over mTLS. Their
+//! agents supply the certificates and authorize the connection.
 
 use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
 use carrack_base::{
@@ -28,26 +28,26 @@ const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf";
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 
-/// What was shown.
+/// The results of the demo.
 pub(super) struct Shown {
-    /// What each side of the handshake has verified.
+    /// The identity and chain that each side of the handshake verified.
     pub(super) handshake: String,
-    /// What the agents decided.
+    /// The agents' authorization decisions.
     pub(super) decisions: String,
-    /// What `carrack intention explain` prints.
+    /// The output of `carrack intention explain`.
     pub(super) explanation: String,
-    /// The name of the service that calls.
+    /// The SPIFFE ID of the calling service.
     pub(super) caller: String,
 }
 
-/// A service with its leaf.
+/// A sample service and the identity and serial number of its certificate.
 struct Sample {
     name: &'static str,
     uri: String,
     serial: String,
 }
 
-/// An agent's answer for a leaf.
+/// An agent's response to a leaf certificate request.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct LeafAnswer {
@@ -60,7 +60,7 @@ struct LeafAnswer {
     service_uri: String,
 }
 
-/// An agent's decision.
+/// An agent's authorization decision.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Decision {
@@ -69,7 +69,7 @@ struct Decision {
 }
 
 impl Dev {
-    /// A service of the first datacenter is called by one of the last.
+    /// Runs the demo, in which a service in the last datacenter calls a service in the first.
     pub(super) async fn sample(
         &self,
         datacenters: &[Datacenter],
@@ -77,14 +77,14 @@ impl Dev {
         progress: &mut dyn Progress,
     ) -> Result<Shown, DevError> {
         let (first, last) = (&datacenters[0], &datacenters[datacenters.len() - 1]);
-        progress.begin(&format!("a leaf for the service {SERVICE}, by the agent of {}", first.name));
+        progress.begin(&format!("requesting a certificate for the service {SERVICE} from the agent of {}", first.name));
         let service = self.leaf(first.position, SERVICE, token).await?;
-        progress.begin(&format!("a leaf for the service {CALLER}, by the agent of {}", last.name));
+        progress.begin(&format!("requesting a certificate for the service {CALLER} from the agent of {}", last.name));
         wait_until_known(last, token).await?;
         let caller = self.leaf(last.position, CALLER, token).await?;
-        progress.begin(&format!("{CALLER} of {} connects to {SERVICE} of {}", last.name, first.name));
+        progress.begin(&format!("connecting {CALLER} in {} to {SERVICE} in {} over mTLS", last.name, first.name));
         let handshake = self.handshake(&first.servers[0]).await?;
-        progress.begin(&format!("{SERVICE} lets {CALLER} in, and nobody else"));
+        progress.begin(&format!("creating intentions that allow only {CALLER} to connect to {SERVICE}"));
         self.intend(CALLER, true, token).await?;
         self.intend("*", false, token).await?;
         let allowed = self.decided(first, &caller, &service, true, token).await?;
@@ -94,7 +94,7 @@ impl Dev {
         Ok(Shown { handshake, decisions, explanation, caller: caller.uri })
     }
 
-    /// A leaf with its key from the agent of a datacenter, kept in the files that `carrack leaf get` writes.
+    /// Requests a certificate and key from a datacenter's agent, and writes the same files as `carrack leaf get`.
     async fn leaf(&self, position: u8, name: &'static str, token: &str) -> Result<Sample, DevError> {
         let (client, path) = (self.agent_client(position, token)?, format!("{LEAF}/{name}"));
         let leaf: LeafAnswer = client.typed(&path, &client.read(&path, &[]).await?)?;
@@ -113,7 +113,8 @@ impl Dev {
         Ok(Sample { name, uri: leaf.service_uri, serial: leaf.serial_number })
     }
 
-    /// Connects the two services by mutual TLS with the files that they were given, and tells what each has seen.
+    /// Performs an mTLS handshake between the two services with their certificate files, and describes what each side
+    /// verified.
     async fn handshake(&self, server: &Server) -> Result<String, DevError> {
         let context = server.context();
         let trust_domain = &context.identity.trust_domain;
@@ -136,14 +137,14 @@ impl Dev {
         workload.map_err(|error| DevError::Handshake(Box::new(error)))
     }
 
-    /// What `carrack intention create` does, for the service that is called.
+    /// Creates an intention from `source` to the sample service, by running `carrack intention create`.
     async fn intend(&self, source: &str, allow: bool, token: &str) -> Result<(), DevError> {
         let pair = pair(source);
         let created = CreateArgs { pair, allow, deny: !allow, permissions: None, description: String::new() };
         self.intention(IntentionCommand::Create(created), token).await.map(drop)
     }
 
-    /// What `carrack intention explain` prints.
+    /// Returns the output of `carrack intention explain`.
     async fn explanation(&self, token: &str) -> Result<String, DevError> {
         let asked = ExplainArgs { pair: pair(CALLER), path: None, method: None, headers: Vec::new() };
         self.intention(IntentionCommand::Explain(asked), token).await
@@ -155,7 +156,8 @@ impl Dev {
         Ok(String::from_utf8_lossy(&printed).into_owned())
     }
 
-    /// What the agent beside the called service says of its caller, once it says what it has to.
+    /// Polls the called service's agent until its authorization decision equals `is_allowed`, and formats that
+    /// decision.
     async fn decided(
         &self,
         of: &Datacenter,
@@ -179,7 +181,7 @@ impl Dev {
             if Instant::now() > deadline {
                 return Err(DevError::Undecided { caller: caller.name, called: called.name, reason });
             }
-            // What was just written is on its way to the agent.
+            // The new intention has not reached the agent yet.
             sleep(LOOK).await;
         }
     }
@@ -189,7 +191,7 @@ fn pair(source: &str) -> PairArgs {
     PairArgs { source: source.into(), destination: SERVICE.into() }
 }
 
-/// A secondary follows the primary's tokens.
+/// Waits until the token has been replicated from the primary to every server of the datacenter.
 async fn wait_until_known(datacenter: &Datacenter, token: &str) -> Result<(), DevError> {
     let digest = uuid::Uuid::try_parse(token).ok().map(|token| secret_digest(&token));
     let is_known = || {
@@ -200,12 +202,12 @@ async fn wait_until_known(datacenter: &Datacenter, token: &str) -> Result<(), De
             })
         })
     };
-    wait_until(&datacenter.name, is_known, || "the management token has not come from the primary".into()).await
+    wait_until(&datacenter.name, is_known, || "the management token has not been replicated from the primary yet".into()).await
 }
 
-/// What one side has verified of the other, a line for each certificate.
+/// Formats the peer identity that one side verified, with the key IDs of each certificate in the chain.
 fn shown(by: &str, seen: &Verified) -> String {
-    let mut text = format!("  {by} has verified {}\n", seen.id);
+    let mut text = format!("  {by} verified its peer {}\n", seen.id);
     for facts in &seen.presented {
         let kind = if facts.is_ca { "issuer" } else { "leaf  " };
         let signed_by = facts.authority_key_id.map_or_else(|| "unknown".into(), |id| id.to_string());

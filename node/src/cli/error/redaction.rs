@@ -1,5 +1,7 @@
-//! The last look at what a command says of its failure, whoever wrote the message: it repeats no argument and no variable that may be a
-//! secret. People paste keys and tokens where names belong, and standard error lies in the logs of others.
+//! Redacts secrets from error messages just before they are printed, whichever component produced the message.
+//!
+//! Users paste keys and tokens where a name is expected, and standard error often ends up in shared logs. So any
+//! argument or environment variable that looks like a secret is removed from the text.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -7,26 +9,29 @@ use carrack_authority::redacted::{Given, UNMARKED};
 
 use crate::cli::{api::segment, ca::config::is_key_of_configuration};
 
-/// How the variables begin that the commands read.
+/// Prefixes of the environment variables that the CLI reads.
 const VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];
 
-/// The text without the arguments and variables that may be secrets: of each stands there what it is and how long.
+/// Replaces each possibly secret argument or environment variable value in `text` with its kind and length.
 pub(crate) fn without_secrets(text: &str, arguments: &[String], environment: &BTreeMap<String, String>) -> String {
     let is_read = |name: &str| VARIABLES.iter().any(|beginning| name.starts_with(beginning));
     let variables = environment.iter().filter(|(name, _)| is_read(name)).map(|(_, value)| value);
     let given = arguments.iter().chain(variables).flat_map(|value| parts(value));
     let mut secrets: Vec<&str> = given.filter(|part| may_be_secret(part)).collect();
-    // What is part of another one goes with it.
+    // Replace the longest secrets first, because they may contain shorter ones.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets.iter().fold(text.to_owned(), |text, secret| {
         let shown = Given::new(secret).to_string();
-        // In the path of a request it stands escaped.
+        // A secret in a request path is percent-encoded.
         text.replace(secret, &shown).replace(&segment(secret), &shown)
     })
 }
 
-/// A value, its lines and its words, and what stands before and behind the first `=` of each: there an argument is cut where it begins as a
-/// flag does, and a key in PEM begins so. The name of a setting is no secret, and what it is set to is looked at by itself.
+/// Returns the substrings of `value` that a message might quote: the whole value, its lines, its words, and the text on
+/// either side of the first `=` in each.
+///
+/// clap cuts an argument at `=` if it starts like a flag, which a PEM key does. CA configuration key names are not
+/// secret, so only their values are returned.
 fn parts(value: &str) -> impl Iterator<Item = &str> {
     let pieces = std::iter::once(value).chain(value.lines()).chain(value.split_whitespace());
     let cut = pieces.flat_map(|piece| match piece.split_once('=') {
@@ -43,10 +48,10 @@ fn may_be_secret(part: &str) -> bool {
     kind.is_some_and(|kind| kind != UNMARKED || !(is_address || is_path(part)))
 }
 
-/// Whether it names a place on this machine: file names may look like anything.
+/// Returns whether `part` is a local file path. Paths are exempt because a file name can look like a random secret.
 fn is_path(part: &str) -> bool {
     let path = Path::new(part.trim_start_matches('@'));
-    // A line of a key may begin with a slash, too.
+    // A base64 line of a key can also start with a slash, so a path directly under `/` must exist.
     let is_named = |parent: &Path| parent != Path::new("/") || path.exists();
     path.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && parent.is_dir() && is_named(parent))
 }
@@ -55,7 +60,8 @@ fn is_path(part: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// In one line, as `tr -d '\\n'` makes it: clap takes it for a flag, and names it up to its first `=`.
+    /// The key is on one line, with its line breaks removed. clap mistakes it for a flag and quotes it up to its first
+    /// `=`.
     #[test]
     fn a_private_key_is_not_repeated_wherever_it_stands_on_the_command_line() {
         let body = "MHcCAQEEICNppWDIbO68afunemUzoAoGCCqGSM49AwEHoUQDQgAE/x+9aLq0bA";

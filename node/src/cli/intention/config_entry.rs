@@ -1,4 +1,4 @@
-//! `carrack intention apply`: config entries in files, in HCL as people write them for Consul, or in JSON.
+//! `carrack intention apply`: writes config entries from files in Consul's HCL format or in JSON.
 
 use std::path::{Path, PathBuf};
 
@@ -20,12 +20,12 @@ use crate::cli::{
 };
 
 const ROUTE: &str = "/v1/config";
-/// The kind of an entry that does not say it.
+/// The default `Kind` for an entry that omits it.
 const KIND: &str = "service-intentions";
-/// The fields that hold lists: a single block of such a name is a list of one.
+/// The fields that hold lists. A single HCL block with one of these names becomes a one-element list.
 const LISTS: [&str; 4] = ["sources", "permissions", "header", "methods"];
 
-/// Writes each entry of these files; nothing is written before all of them were read.
+/// Writes every config entry in the files. All files are parsed before the first entry is written.
 pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let read = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
     let entries: Vec<Value> = read.into_iter().flatten().collect();
@@ -39,7 +39,7 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
                 Some(namespace) if !name.contains('/') => Spelling::for_user(client).await.format_in(namespace, &name),
                 Some(_) | None => name.clone(),
             };
-            output.line(&format!("The intentions of {} are those of the file.", visible(&shown)))?;
+            output.line(&format!("Replaced the intentions of {} with those from the file.", visible(&shown)))?;
         }
         written.push(name);
     }
@@ -49,13 +49,13 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
     }
 }
 
-/// The entries of one file.
+/// Parses the config entries in one file.
 fn read(path: &Path) -> Result<Vec<Value>, CliError> {
     let text = files::text(path)?;
     let unreadable = |reason: String| {
         CliError::usage(
             format!("the config entry in {} cannot be read: {reason}", path.display()),
-            "write it as `consul config write` takes it: Name, and Sources with Name and Action",
+            "use the format of `consul config write`: a Name, and a list of Sources that each have a Name and an Action",
         )
     };
     let entries = match text.trim_start().chars().next() {
@@ -72,7 +72,7 @@ fn read(path: &Path) -> Result<Vec<Value>, CliError> {
     };
     for entry in &mut entries {
         if field(entry, "kind").is_none() {
-            let entry = entry.as_object_mut().ok_or_else(|| unreadable("an entry is an object".into()))?;
+            let entry = entry.as_object_mut().ok_or_else(|| unreadable("each entry must be an object".into()))?;
             entry.insert("Kind".into(), KIND.into());
         }
     }
@@ -83,13 +83,14 @@ fn field<'a>(entry: &'a Value, name: &str) -> Option<&'a Value> {
     entry.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
-/// Items as JSON. A name that is there twice is a list of both.
+/// Converts HCL items to a JSON object. Repeated blocks of a list field are collected into a list; any other duplicate
+/// key is an error.
 pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
     let mut read = Map::new();
     for Item { keys, value } in items {
         let [Text { text: name, line }] = keys.as_slice() else {
             let line = keys.first().map_or(1, |key| key.line);
-            return Err(format!("line {line}: a block has no label here"));
+            return Err(format!("line {line}: block labels are not allowed here"));
         };
         let value = json_of(value)?;
         let is_list = LISTS.iter().any(|list| name.eq_ignore_ascii_case(list));
@@ -97,7 +98,7 @@ pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
             None if is_list && !value.is_array() => drop(read.insert(name.clone(), json!([value]))),
             None => drop(read.insert(name.clone(), value)),
             Some(Value::Array(values)) if is_list => values.push(value),
-            Some(_) => return Err(format!("line {line}: `{}` is there twice", Given::new(name))),
+            Some(_) => return Err(format!("line {line}: duplicate key `{}`", Given::new(name))),
         }
     }
     Ok(Value::Object(read))
@@ -107,7 +108,7 @@ fn json_of(value: hcl::Value) -> Result<Value, String> {
     match value {
         hcl::Value::Text(Text { text, .. }) => Ok(Value::String(text)),
         hcl::Value::Word(Text { text, line }) => {
-            serde_json::from_str(&text).map_err(|_| format!("line {line}: `{}` needs quotes", Given::new(&text)))
+            serde_json::from_str(&text).map_err(|_| format!("line {line}: `{}` must be quoted", Given::new(&text)))
         }
         hcl::Value::List(values) => values.into_iter().map(json_of).collect(),
         hcl::Value::Object(items) => object(items),

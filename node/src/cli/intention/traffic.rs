@@ -1,4 +1,5 @@
-//! `carrack edges` and `carrack intention suggest`: who talks to whom, and the intentions that this needs.
+//! `carrack edges` and `carrack intention suggest`: shows observed traffic between services, and suggests the
+//! intentions that it needs.
 
 use clap::Args;
 use serde::Deserialize;
@@ -14,24 +15,24 @@ use crate::cli::{
 
 const ROUTE: &str = "/v1/carrack/edges";
 
-/// Which pairs are listed.
+/// The arguments of `carrack edges`.
 #[derive(Clone, Debug, Args)]
 pub struct EdgesArgs {
-    /// Those of this service alone, whichever end it is
+    /// Show only traffic to or from this service
     #[arg(value_name = "SERVICE")]
     pub service: Option<ServiceArg>,
-    /// Those alone that were denied last
+    /// Show only service pairs whose most recent connection was denied
     #[arg(long)]
     pub denied: bool,
 }
 
-/// What becomes of the suggestions.
+/// The arguments of `carrack intention suggest`.
 #[derive(Clone, Debug, Args)]
 pub struct SuggestArgs {
-    /// Create the intentions, and not only print how
+    /// Create the intentions instead of printing the commands
     #[arg(long)]
     pub write: bool,
-    /// Suggest them also for clients that are denied now, because nothing is about them
+    /// Also suggest intentions for clients that are currently denied because no intention matches them
     #[arg(long)]
     pub denied: bool,
 }
@@ -71,7 +72,7 @@ impl EdgesArgs {
         };
         let has = |edge: &Edge| {
             let is_end = match &service {
-                // Sources are told apart by letter case, destinations are not.
+                // Source names are case-sensitive, but destination names are not.
                 Some(service) => {
                     edge.source == service.as_str() || edge.destination.eq_ignore_ascii_case(service.as_str())
                 }
@@ -79,7 +80,7 @@ impl EdgesArgs {
             };
             is_end && !(self.denied && edge.last_allowed)
         };
-        // A qualified service may be outside the named namespace, which the server would filter out.
+        // A qualified service may be outside the selected namespace, and the server would filter it out.
         let (answer, edges) = read(&if service.is_some() { client.unscoped() } else { client.clone() }).await?;
         if output.format() == Format::Json {
             let rows = answer.as_array().into_iter().flatten().zip(&edges);
@@ -109,7 +110,7 @@ impl SuggestArgs {
         let needed: Vec<&Edge> = edges.iter().filter(is_needed).collect();
         if self.write {
             for edge in &needed {
-                // Else the server would take them to be of the namespace that was named, or of the token's.
+                // Qualify the names. The server would resolve a bare name in the selected namespace or the token's.
                 let [source, destination] =
                     [&edge.source, &edge.destination].map(|end| segment(&Spelling::Qualified.format(end)));
                 let route = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
@@ -123,7 +124,7 @@ impl SuggestArgs {
         }
         if edges.is_empty() {
             return output.line(
-                "No client has been seen yet. One appears within half a minute after an agent has decided on its connection.",
+                "No client has been seen yet. A client appears within 30 seconds after an agent has allowed or denied its connection.",
             );
         }
         if needed.is_empty() {
@@ -135,7 +136,7 @@ impl SuggestArgs {
         for edge in &needed {
             let [source, destination] = [&edge.source, &edge.destination].map(|end| visible(&spelling.format(end)));
             output.line(&if self.write {
-                format!("The intention {source} => {destination} is created.")
+                format!("Created the intention {source} => {destination}.")
             } else {
                 format!("carrack intention create --allow {source} {destination}")
             })?;

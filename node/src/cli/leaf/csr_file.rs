@@ -1,4 +1,4 @@
-//! The request in a file for `carrack sign`, and what it asks for that its leaf does not have.
+//! Extracts the CSR from the input file of `carrack sign`, and finds requested key usages that the certificate lacks.
 
 use carrack_authority::x509::pem::{CERTIFICATE_REQUEST, PEM_BYTES_MAX, decode_one, same_as};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
@@ -8,7 +8,8 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-/// The request in a file. Nothing else of it is sent: many tools write the private key beside the request.
+/// Extracts the CSR's PEM block from a file. Nothing else is sent to the server, because many tools write the private
+/// key to the same file.
 pub(crate) fn request_in(text: &str) -> Result<String, &'static str> {
     let is_boundary = |line: &str, which: &str| {
         let label = line.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
@@ -26,14 +27,15 @@ pub(crate) fn request_in(text: &str) -> Result<String, &'static str> {
         if is_boundary(line, "END ") {
             let block = std::mem::take(&mut block);
             if found.get_or_insert_with(|| block.clone()) != &block {
-                return Err("it holds several requests, and one is signed at a time: give each a file of its own");
+                return Err("it contains several CSRs, but only one can be signed at a time: put each in its own file");
             }
         }
     }
-    found.ok_or("it holds no block CERTIFICATE REQUEST in PEM, with BEGIN and END on lines of their own")
+    found.ok_or("it contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")
 }
 
-/// The key usages that a request asks for and its leaf does not have. Everything else is given as it is asked for, or refused.
+/// Returns the key usages that the CSR requests but the certificate lacks. Everything else in a CSR is either granted
+/// as requested or causes a rejection.
 pub(crate) fn left_out(request: &str, leaf: &str) -> Vec<String> {
     let names = |usage: &KeyUsage| usage.to_string().split(", ").map(str::to_owned).collect::<Vec<_>>();
     let asked = || {

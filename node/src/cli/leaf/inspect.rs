@@ -1,4 +1,4 @@
-//! A certificate in words.
+//! Parses X.509 certificates and prints their details.
 
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
@@ -14,43 +14,42 @@ use crate::cli::{
     output::{Fact, Output},
 };
 
-/// What is said of broken PEM: the parser's own words show the line, which may hold a key.
-pub(crate) const NOT_PEM: &str = "it is not whole PEM: BEGIN, END and what stands between them must be on lines of their own, and each block needs its end";
+/// The message for malformed PEM. The parser's own error is not used because it quotes the line, which may contain a
+/// private key.
+pub(crate) const NOT_PEM: &str = "it is not valid PEM: the BEGIN line, the contents and the END line must be on separate lines, and every block needs an END line";
 
-/// What a certificate says.
+/// The fields of an X.509 certificate, formatted for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Certificate {
-    /// Its subject.
     pub subject: String,
-    /// The subject of whoever signed it.
+    /// The subject of the issuing CA.
     pub issuer: String,
-    /// Its serial in hexadecimal digits with colons.
+    /// The serial number in colon-separated hexadecimal.
     pub serial_number: String,
-    /// Its names: `URI:...`, `DNS:...`.
+    /// The subject alternative names, such as `URI:...` and `DNS:...`.
     pub names: Vec<String>,
-    /// The first second.
+    /// The start of the validity period.
     pub not_before: String,
-    /// The last second.
+    /// The end of the validity period (inclusive).
     pub not_after: String,
-    /// The kind of its public key.
+    /// The algorithm and size of the public key.
     pub key: String,
-    /// Whether it may sign certificates.
+    /// Whether the basic constraints allow signing certificates.
     pub is_ca: bool,
-    /// How many CAs may follow it; none: any number.
+    /// The path length constraint. `None` means unlimited.
     pub path_length: Option<u32>,
-    /// What its key may be used for.
+    /// The key usages and extended key usages.
     pub key_usage: Vec<String>,
-    /// The id of its key.
     pub subject_key_id: Option<String>,
-    /// The id of the key that signed it.
+    /// The key ID of the issuing CA.
     pub authority_key_id: Option<String>,
-    /// SHA-256 of the certificate.
+    /// The SHA-256 fingerprint of the certificate.
     pub sha256: String,
 }
 
 impl Certificate {
-    /// Every certificate of a PEM text; `what` names the text in errors.
+    /// Parses every certificate in a PEM text. `what` names the source in error messages.
     pub fn read_all(what: &str, pem: &[u8]) -> Result<Vec<Self>, CliError> {
         let unusable = |why: String| CliError::Certificate { what: what.into(), why };
         let mut certificates = Vec::new();
@@ -59,17 +58,17 @@ impl Certificate {
             certificates.push(Self::read(&der).map_err(&unusable)?);
         }
         match certificates.is_empty() {
-            true => Err(unusable("it holds no certificate in PEM".into())),
+            true => Err(unusable("it contains no certificate in PEM format".into())),
             false => Ok(certificates),
         }
     }
 
-    /// Reads one certificate in DER.
+    /// Parses one DER certificate.
     pub fn read(der: &[u8]) -> Result<Self, String> {
         let (rest, parsed) =
-            X509Certificate::from_der(der).map_err(|error| format!("it is no certificate: {error}"))?;
+            X509Certificate::from_der(der).map_err(|error| format!("it is not a valid certificate: {error}"))?;
         if !rest.is_empty() {
-            return Err(format!("{} bytes follow the certificate", rest.len()));
+            return Err(format!("the certificate is followed by {} bytes of trailing data", rest.len()));
         }
         let mut certificate = Self {
             subject: name(&parsed.subject().to_string()),
@@ -110,11 +109,11 @@ impl Certificate {
         }
     }
 
-    /// Prints it as names and values.
+    /// Prints the certificate as labeled values.
     pub fn print(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         let role = match (self.is_ca, self.path_length) {
-            (true, None) => "CA, of any path length".into(),
-            (true, Some(length)) => format!("CA, of path length {length}"),
+            (true, None) => "CA, unlimited path length".into(),
+            (true, Some(length)) => format!("CA, path length {length}"),
             (false, _) => "leaf".into(),
         };
         output.facts([
@@ -127,8 +126,8 @@ impl Certificate {
             Fact::new("Valid until", Some(self.not_after.clone())),
             Fact::new("Key", Some(self.key.clone())),
             Fact::new("Key usage", Some(self.key_usage.join(", ")).filter(|usage| !usage.is_empty())),
-            Fact::new("Key id", self.subject_key_id.clone()),
-            Fact::new("Signed by key", self.authority_key_id.clone()),
+            Fact::new("Subject key ID", self.subject_key_id.clone()),
+            Fact::new("Authority key ID", self.authority_key_id.clone()),
             Fact::new("SHA-256", Some(self.sha256.clone())),
         ])
     }

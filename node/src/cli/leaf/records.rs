@@ -1,4 +1,5 @@
-//! `carrack leaf list|revoke|revoked`: the leaves that a datacenter has issued, and those that are refused everywhere.
+//! `carrack leaf list|revoke|revoked`: lists the certificates that a datacenter has issued, revokes them, and lists
+//! revocations.
 
 use carrack_api::http::bodies::ca::IssuanceEntry;
 use carrack_authority::{acl::AccessorId, issuance::Grant, spiffe::SpiffeId};
@@ -19,49 +20,50 @@ use crate::cli::{
 const LEAVES: &str = "/v1/carrack/leaves";
 const REVOCATION: &str = "/v1/carrack/revocation";
 const REVOCATIONS: &str = "/v1/carrack/revocations";
-/// The most leaves that one command revokes: a tenth of what the servers keep.
+/// Maximum number of certificates that one command revokes. This is a tenth of the revocations that the servers can
+/// store.
 const REVOKED_AT_ONCE_MAX: usize = 10_000;
 
-/// Which leaves.
+/// The filters of `carrack leaf list`.
 #[derive(Clone, Debug, Args)]
 pub struct LeafListArgs {
-    /// Of this service
+    /// Show only certificates of this service
     #[arg(long, value_name = "NAME")]
     pub service: Option<ServiceArg>,
-    /// By the right of this token, by its public id
+    /// Show only certificates requested with the token that has this accessor ID
     #[arg(long, value_name = "ID")]
     pub token: Option<String>,
-    /// Signed by this issuer, by its key id
+    /// Show only certificates signed by the issuer with this key ID
     #[arg(long, value_name = "ID")]
     pub issuer: Option<String>,
-    /// Under this root, by its key id
+    /// Show only certificates under the root with this key ID
     #[arg(long, value_name = "ID")]
     pub root: Option<String>,
-    /// Of this datacenter; default: the server's
+    /// Datacenter whose certificates to list; default: the server's datacenter
     #[arg(long, value_name = "NAME")]
     pub datacenter: Option<String>,
 }
 
-/// Which leaf or leaves, and why.
+/// The arguments of `carrack leaf revoke`.
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("revoked").required(true).args(["serial", "serial_number", "spiffe_id", "accessor"])))]
 pub struct LeafRevokeArgs {
-    /// Serial number of the leaf
+    /// Serial number of the certificate
     #[arg(value_name = "SERIAL")]
     pub serial: Option<String>,
-    /// The same
+    /// Serial number of the certificate, as a flag instead of the positional argument
     #[arg(long = "serial", value_name = "SERIAL")]
     pub serial_number: Option<String>,
-    /// In its place: all unexpired leaves with this SPIFFE id that the server's datacenter has issued
+    /// Revoke all unexpired certificates with this SPIFFE ID that the server's datacenter has issued
     #[arg(long, value_name = "ID", conflicts_with = "until")]
     pub spiffe_id: Option<SpiffeId>,
-    /// In its place: all that it has issued by the right of this token, by its public id
+    /// Revoke all unexpired certificates that the server's datacenter has issued for the token with this accessor ID
     #[arg(long, value_name = "ACCESSOR", conflicts_with = "until")]
     pub accessor: Option<Uuid>,
-    /// Why, for people
+    /// Human-readable reason
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub reason: String,
-    /// When the leaf ends (RFC 3339); needed where this datacenter has not issued it
+    /// Expiry time of the certificate (RFC 3339); required if another datacenter issued it
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
 }
@@ -95,7 +97,7 @@ struct Revoked {
     revoked_at: String,
 }
 
-/// Prints the unexpired leaves, the newest first.
+/// Prints the unexpired certificates, newest first.
 pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let service = match &wanted.service {
         Some(service) => Some(service.resolve(client).await?.to_string()),
@@ -112,7 +114,7 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     ];
     let query: Vec<(&str, String)> =
         query.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
-    // The query selects the service or the namespace. A qualified service may be outside the named namespace.
+    // The query already selects the service or namespace. A qualified service may be outside the selected namespace.
     let answer = client.unscoped().read(LEAVES, &query).await?;
     if output.format() == Format::Json {
         return output.json(&answer["Leaves"]);
@@ -136,18 +138,18 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     });
     output.table(["Serial", "Identity", "By", "Held by", "Root", "Valid until", "Standing"], rows)?;
     match found.is_cut {
-        true => output.line("\nThere are more: narrow it down with --service, --token, --issuer or --root."),
+        true => output.line("\nThe list is truncated. Filter it with --service, --token, --issuer or --root."),
         false => Ok(()),
     }
 }
 
-/// Revokes what the arguments name.
+/// Revokes the certificates that the arguments select.
 pub(crate) async fn revoke(
     arguments: &LeafRevokeArgs,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    // Revocations and the issuance log belong to no namespace, so the namespace is checked here and not sent.
+    // Revocations and the issuance log are not namespaced, so the namespace is checked on the client and not sent.
     let client = &client.unscoped();
     match (arguments.serial.as_ref().or(arguments.serial_number.as_ref()), &arguments.spiffe_id, &arguments.accessor) {
         (Some(serial), ..) => revoke_one(serial, arguments, client, output).await,
@@ -169,7 +171,7 @@ pub(crate) async fn revoke(
     }
 }
 
-/// Revokes a leaf: its end is looked up where it was issued.
+/// Revokes one certificate. Without `--until`, its expiry is looked up in this datacenter's issuance log.
 async fn revoke_one(
     serial: &str,
     arguments: &LeafRevokeArgs,
@@ -203,10 +205,10 @@ async fn revoke_one(
         return output.json(&confirmation.added_to(json!({ "Revoked": serial })));
     }
     let serial = visible(serial);
-    output.line(&format!("The leaf {serial} is revoked: `authorize` refuses it {}.", confirmation.scope()))?;
+    output.line(&format!("The certificate {serial} is revoked. The `authorize` endpoint rejects it {}.", confirmation.scope()))?;
     confirmation.print(output)?;
     output.line(
-        "Verifiers that do not ask `authorize` trust it until it expires. Who keeps it fresh replaces it within a minute, unless you delete its token.",
+        "TLS peers that do not call `authorize` trust the certificate until it expires. An agent or `carrack leaf get --renew` replaces it within a minute, unless you delete its token.",
     )
 }
 
@@ -218,7 +220,8 @@ async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, clien
     client.write(REVOCATION, &body).await.map(drop)
 }
 
-/// Revokes all unexpired leaves whose records fit. Those that are revoked are listed also when one of them fails.
+/// Revokes all unexpired certificates whose records match `fits`. If a revocation fails, the earlier successful ones
+/// are still listed.
 async fn revoke_all(
     fits: impl Fn(&IssuanceEntry) -> bool,
     arguments: &LeafRevokeArgs,
@@ -229,8 +232,8 @@ async fn revoke_all(
     if found.is_empty() {
         let within = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
         return Err(CliError::usage(
-            format!("no unexpired leaf of that identity or token is in this datacenter's issuance log{within}"),
-            "`carrack leaf list` shows what there is; ask the datacenter that issued it",
+            format!("this datacenter's issuance log has no unexpired leaf certificate with that identity or token{within}"),
+            "check with `carrack leaf list`, or run the command in the datacenter that issued the certificate",
         ));
     }
     let (mut revoked, mut outcome) = (Vec::new(), Ok(()));
@@ -254,19 +257,17 @@ async fn revoke_all(
     confirmation.print(output)?;
     if found.len() == REVOKED_AT_ONCE_MAX && outcome.is_ok() {
         let text = format!(
-            "{REVOKED_AT_ONCE_MAX} leaves are revoked, and there may be more: where so many are to go, revoke their issuers with `carrack ca \
-             revoke --issuer`"
+            "revoked {REVOKED_AT_ONCE_MAX} certificates, the limit for one command, and more may match; to revoke this many, revoke their issuers with `carrack ca revoke --issuer`"
         );
         return Err(CliError::NotYet { text });
     }
     output.line(
-        "\nAgents and `leaf get --renew` replace theirs within a minute. Whoever has the token gets new ones: delete it, unless they are to go \
-         on. Whoever verifies certificates without asking trusts these until they end.",
+        "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the token can request new ones, so delete it if access should stop. TLS peers that do not call `authorize` trust the revoked certificates until they expire.",
     )?;
     outcome
 }
 
-/// Prints what is revoked.
+/// Prints the revoked certificates.
 pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.read(REVOCATIONS, &[]).await?;
     if output.format() == Format::Json {

@@ -1,4 +1,5 @@
-//! `carrack leaf get --renew`: the command stays, and the files stay fresh. When a leaf is renewed, agents and servers decide by the same rule.
+//! `carrack leaf get --renew`: keeps running and renews the certificate files, on the same schedule that agents and
+//! servers use.
 
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
@@ -33,42 +34,46 @@ use crate::cli::{
     server::run::start_logs,
 };
 
-/// It blocks by the hash of its content, on agents and on servers.
+/// The roots route. Both agents and servers support blocking queries on it by content hash.
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
-/// Whether a leaf is revoked.
+/// The route that reports whether a certificate is revoked.
 const REVOCATION: &str = "/v1/carrack/revocation";
-/// The longest pause between two looks at what is due: the clock may jump, and a machine may sleep.
+/// Maximum interval between checks whether renewal is due. It is bounded because the clock may jump or the host may
+/// suspend.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// The shortest.
+/// Minimum interval between checks whether renewal is due.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The rest of a new leaf whose root is not the active one: the server that signed it has not heard of that yet.
+/// Delay before renewing a new certificate that is not under the active root. The server that signed it has not learned
+/// of the new root yet.
 const REST: Duration = Duration::from_secs(10);
 
-/// Whether and how files stay fresh.
+/// The flags for automatic renewal.
 #[derive(Clone, Debug, Args)]
 pub struct RenewalArgs {
-    /// Stay, and keep the files fresh: each leaf is renewed at about half of its life, and at once when the root changes
-    #[arg(long, help_heading = "Kept fresh")]
+    /// Keep running and renew the certificate at about half of its lifetime, and immediately when the root changes
+    #[arg(long, help_heading = "Automatic renewal")]
     pub renew: bool,
-    /// What to run when the files are new, such as 'nginx -s reload': a program and its arguments, parted by white space, with quotes around
-    /// what has some. No shell reads it: for variables, pipes or && write sh -c '...'. It has 60 s
-    #[arg(long, value_name = "COMMAND", requires = "renew", conflicts_with = "signal", help_heading = "Kept fresh")]
+    /// Command to run after the files are updated, such as 'nginx -s reload'. It is split at whitespace; quote
+    /// arguments that contain spaces. No shell is used: for variables, pipes or &&, write sh -c '...'. The time limit
+    /// is 60 s
+    #[arg(long, value_name = "COMMAND", requires = "renew", conflicts_with = "signal", help_heading = "Automatic renewal")]
     pub exec: Option<CommandLine>,
-    /// What to send when the files are new, and the file with the process id: HUP:/run/nginx.pid
-    #[arg(long, value_name = "SIGNAL:PIDFILE", requires = "renew", help_heading = "Kept fresh")]
+    /// Signal to send after the files are updated, and the PID file of the target process, such as HUP:/run/nginx.pid
+    #[arg(long, value_name = "SIGNAL:PIDFILE", requires = "renew", help_heading = "Automatic renewal")]
     pub signal: Option<SignalTo>,
-    /// Owner of the files; default: this user
-    #[arg(long, value_name = "USER[:GROUP]", requires = "renew", help_heading = "Kept fresh")]
+    /// Owner of the files; default: the current user
+    #[arg(long, value_name = "USER[:GROUP]", requires = "renew", help_heading = "Automatic renewal")]
     pub owner: Option<Owner>,
-    /// Mode of the files, the key's too: 0600, or 0640 for a group [default: 0600]
-    #[arg(long, value_name = "MODE", requires = "renew", help_heading = "Kept fresh")]
+    /// Permissions of the files, including the private key: 0600, or 0640 to let the group read them [default: 0600]
+    #[arg(long, value_name = "MODE", requires = "renew", help_heading = "Automatic renewal")]
     pub mode: Option<Mode>,
-    /// Write a PKCS#12 file too, for Java: the first line of this file is its password
-    #[arg(long, value_name = "FILE", requires = "renew", help_heading = "Kept fresh")]
+    /// Also write a PKCS#12 file, for example for Java, with the first line of FILE as its password
+    #[arg(long, value_name = "FILE", requires = "renew", help_heading = "Automatic renewal")]
     pub pkcs12_password_file: Option<PathBuf>,
 }
 
-/// Keeps the files fresh until it is asked to stop. An error says that they are not, or that their program has not heard of them.
+/// Renews the certificate files until SIGINT or SIGTERM. Returns an error if the files are out of date at that point,
+/// or if the reload hook has failed.
 pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), CliError> {
     let setup = |source: std::io::Error| CliError::Setup { what: "the signal handlers", source: source.into() };
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
@@ -106,31 +111,31 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
 fn of_keeping(error: KeepError<CliError>) -> CliError {
     match error {
         KeepError::Feed(error) => error,
-        error => CliError::Setup { what: "the files", source: error.into() },
+        error => CliError::Setup { what: "the certificate files", source: error.into() },
     }
 }
 
-/// Leaves that a server signs for keys that are made here.
+/// A source of certificates that generates keys locally and has a server sign them.
 struct ServerFeed<'a> {
     client: &'a Client,
     arguments: &'a LeafGetArgs,
     identity: Option<SpiffeId>,
     held: Option<Held>,
-    /// The key id of the root that was active last.
+    /// The key ID of the most recently seen active root.
     active: String,
-    /// The roots that were given last.
+    /// The roots that were last returned to the caller.
     roots: Vec<Der>,
-    /// The hash of the answer with them.
+    /// The content hash of the last roots response.
     known: Option<String>,
 }
 
-/// The leaf of now.
+/// The current certificate and its private key.
 struct Held {
     key: SecretKey,
     serial: Serial,
     leaf: Der,
     chain: Vec<Der>,
-    /// The key id of its root.
+    /// The key ID of the certificate's root.
     root: String,
     not_after: Timestamp,
     signed_at: Timestamp,
@@ -138,7 +143,7 @@ struct Held {
 }
 
 impl Held {
-    /// When it is renewed, by the root that is active.
+    /// Returns the time at which renewal is due, given the key ID of the active root.
     fn due_at(&self, active: &str) -> Timestamp {
         if self.root == active { self.renew_at } else { self.renew_at.min(self.signed_at.plus(REST)) }
     }
@@ -151,11 +156,11 @@ impl ServerFeed<'_> {
             None => self.identity.insert(self.arguments.identity(self.client).await?).clone(),
         };
         let (key, _, served) = self.arguments.sign(&identity, self.client).await?;
-        let unusable = |why: String| CliError::Certificate { what: "the server's answer".into(), why };
+        let unusable = |why: String| CliError::Certificate { what: "the server's response".into(), why };
         let served = pem::decode_certificates(&served).map_err(|error| unusable(error.to_string()))?;
         let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(|error| unusable(error.to_string()));
-        let [leaf, chain @ ..] = served.as_slice() else { return Err(unusable("it holds no leaf".into())) };
-        let issuer = chain.first().ok_or_else(|| unusable("the issuer is not behind the leaf".into()))?;
+        let [leaf, chain @ ..] = served.as_slice() else { return Err(unusable("it contains no leaf certificate".into())) };
+        let issuer = chain.first().ok_or_else(|| unusable("the leaf certificate is not followed by its issuer".into()))?;
         let (facts, root) = (read(leaf)?, read(issuer)?.authority_key_id);
         let now = MachineClock.now();
         Ok(Held {
@@ -170,14 +175,15 @@ impl ServerFeed<'_> {
         })
     }
 
-    /// Whether the leaf of now is revoked. A server of an older version cannot say it, and one that is away says it later.
+    /// Returns whether the current certificate is revoked. Errors count as not revoked: older servers lack the route,
+    /// and an unreachable server is queried again later.
     async fn is_revoked(&self) -> bool {
         let Some(held) = &self.held else { return false };
         let answer = self.client.read(REVOCATION, &[("serial", held.serial.to_string())]).await;
         answer.is_ok_and(|answer| answer["Revoked"] == true)
     }
 
-    /// The roots: at once if they are others than those that were given, else when they are, or the leaf is due.
+    /// Fetches the roots with a blocking query, which returns when they change or when renewal is due.
     async fn roots(&self) -> Result<(Roots, Option<String>), CliError> {
         let due = self.held.as_ref().map(|held| held.due_at(&self.active).since(MachineClock.now()));
         let wait = due.unwrap_or(LOOK_AGAIN).clamp(PAUSE_MIN, LOOK_AGAIN);
@@ -201,11 +207,11 @@ impl LeafFeed for ServerFeed<'_> {
                 self.held = Some(self.sign().await?);
             }
             let unusable =
-                |error: pem::PemError| CliError::Certificate { what: "a root".into(), why: error.to_string() };
+                |error: pem::PemError| CliError::Certificate { what: "a root certificate".into(), why: error.to_string() };
             let roots = told.roots.iter().map(|root| pem::decode_certificates(&root.root_cert));
             let roots = roots.collect::<Result<Vec<_>, _>>().map_err(unusable)?.concat();
             self.known = hash;
-            // A bridge to a root is news of the answer, and none of the files.
+            // A new cross-signed certificate changes the response but not the files.
             let Some(held) = self.held.as_ref().filter(|_| is_due || roots != self.roots) else { continue };
             let (key, leaf, chain) = (copy_of(&held.key), held.leaf.clone(), held.chain.clone());
             self.roots.clone_from(&roots);
@@ -213,8 +219,10 @@ impl LeafFeed for ServerFeed<'_> {
         }
     }
 
-    /// A server that is away comes back, and a limit ends; what it refuses to this token or this request it refuses again. This is asked only
-    /// while no leaf has come: what was right once is right again.
+    /// Returns whether an error is transient. Outages and rate limits are; a rejected token or request is not.
+    ///
+    /// This is consulted only until the first certificate arrives. After that the settings are known to work, so every
+    /// error is retried.
     fn passes(error: &CliError) -> bool {
         match error {
             CliError::Unreachable { source, .. } => !source.is_builder() && !is_of_settings(source),
@@ -225,8 +233,11 @@ impl LeafFeed for ServerFeed<'_> {
     }
 }
 
-/// Whether a server answers, but not as the address or the CA file has it: TLS where none is expected or the other way round, or a certificate
-/// of somebody else. One that has ended or not begun is a matter of clocks, which are set right after a start.
+/// Returns whether the error comes from a wrong address or CA file: a mismatch between HTTP and HTTPS, or an untrusted
+/// server certificate.
+///
+/// An expired or not yet valid certificate does not count. It indicates clock skew, which is usually corrected shortly
+/// after boot.
 fn is_of_settings(error: &(dyn Error + 'static)) -> bool {
     use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     match find_cause(error) {
@@ -246,7 +257,7 @@ mod tests {
     use super::*;
     use crate::cli::client::connection::Connection;
 
-    /// Why nobody answers who has just gone.
+    /// Returns the error for a connection to a server that has just stopped.
     async fn refusal(token: Option<&str>) -> CliError {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));

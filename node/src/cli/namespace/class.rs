@@ -1,4 +1,5 @@
-//! How each command treats `--namespace`. The `match` below has no wildcard arm, so a new command does not compile until it is classified.
+//! Classifies how each command treats `--namespace`. The `match` below has no wildcard arm, so a new command does not
+//! compile until it is classified.
 
 use std::collections::BTreeMap;
 
@@ -32,14 +33,14 @@ use crate::cli::{
     upgrade::UpgradeCommand,
 };
 
-/// The relation between a command and namespaces.
+/// How a command treats the selected namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NamespaceClass {
     /// The command honors the namespace from the flag or the environment.
     Scoped,
     /// The result is the same in every namespace, or an argument or the token determines the namespace.
     Shared,
-    /// The command changes something that belongs to no namespace.
+    /// The command changes something that is not namespaced.
     DatacenterWide,
 }
 
@@ -69,7 +70,7 @@ impl NamespaceClass {
             | Command::Upgrade(UpgradeCommand::Status)
             | Command::Clock(ClockCommand::Status)
             | Command::Federation(FederationCommand::List | FederationCommand::Show { .. })
-            // A revocation records a serial number and no identity.
+            // A revocation records only a serial number, so it has no namespace.
             | Command::Leaf(LeafCommand::Revoked)
             | Command::Jwt(JwtCommand::Keys)
             | Command::Bundle(BundleCommand::Show { .. } | BundleCommand::List)
@@ -169,7 +170,7 @@ impl NamespaceClass {
         }
     }
 
-    /// Refuses a namespace that the command cannot honor, or prints a note that it has no effect.
+    /// Rejects a namespace that the command cannot honor, or prints a note that it has no effect.
     ///
     /// The messages omit the value, because it has not been validated and may be a misplaced secret.
     pub(crate) fn check(
@@ -180,7 +181,7 @@ impl NamespaceClass {
     ) -> Result<(), CliError> {
         let is_restrictive = |name: &str| name != "*" && !name.eq_ignore_ascii_case(DEFAULT_NAMESPACE);
         match (self, connection.namespace.as_deref()) {
-            // An invalid name gets an error later, which needs no note.
+            // Skip the note for an invalid name, which causes an error later.
             (Shared, Some(flag))
                 if is_restrictive(flag) && Name::parse_namespace(&flag.to_ascii_lowercase()).is_ok() =>
             {

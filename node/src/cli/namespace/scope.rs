@@ -1,7 +1,8 @@
-//! Service names on the command line: how a typed name is resolved to a namespace, and how a name is printed so that it can be typed back.
+//! Resolves service names from the command line to a namespace, and prints names in a form that can be typed back.
 //!
-//! Servers use the canonical form, in which a bare `web` always means `default/web`. On the command line a bare name belongs to the user's
-//! namespace: the one from `--namespace` or the environment, otherwise the token's. [`ServiceArg`] and `Spelling` convert between the two.
+//! Servers use the canonical form, in which a bare `web` always means `default/web`. On the command line, a bare name
+//! belongs to the user's namespace: the one from `--namespace` or the environment, otherwise the token's.
+//! [`ServiceArg`] and [`Spelling`] convert between the two forms.
 
 use std::{fmt, str::FromStr};
 
@@ -14,7 +15,7 @@ const OWN_TOKEN: &str = "/v1/acl/token/self";
 /// The namespace that `--namespace` or the environment selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NamespaceSelection {
-    /// No namespace was named.
+    /// The user selected no namespace.
     Unnamed,
     /// `*`, which is valid only for lists.
     All,
@@ -28,19 +29,19 @@ impl NamespaceSelection {
         text.map_or(Self::Unnamed, |text| Name::parse_namespace(text).map_or(Self::All, Self::One))
     }
 
-    /// The named namespace, for an operation that needs exactly one. `*` is a usage error.
+    /// Returns the selected namespace, for an operation that acts on at most one. `*` is a usage error.
     pub(crate) fn single(&self) -> Result<Option<&Name>, CliError> {
         match self {
             Self::Unnamed => Ok(None),
             Self::One(namespace) => Ok(Some(namespace)),
             Self::All => Err(CliError::usage(
-                "`*` stands for all namespaces, which can only be listed",
-                "name the namespace that is meant with --namespace or CARRACK_NAMESPACE",
+                "`*` stands for all namespaces, and is valid only for list commands",
+                "select a single namespace with --namespace or CARRACK_NAMESPACE",
             )),
         }
     }
 
-    /// The named namespace, unless it is `default` or `*`.
+    /// Returns the selected namespace, unless it is `default` or `*`.
     pub(crate) fn non_default(&self) -> Option<&Name> {
         match self {
             Self::One(namespace) if !namespace.is_default() => Some(namespace),
@@ -80,17 +81,18 @@ impl fmt::Display for ServiceArg {
 }
 
 impl ServiceArg {
-    /// The name before a namespace is applied. File names are derived from it.
+    /// Returns the name before the user's namespace is applied. Output file names are derived from it.
     pub(crate) const fn unresolved(&self) -> &Name {
         &self.name
     }
 
-    /// The namespace that the user typed as part of the name.
+    /// Returns the namespace that the user typed as part of the name, if any.
     pub(crate) fn namespace(&self) -> Option<&str> {
         self.is_qualified.then(|| self.name.namespace())
     }
 
-    /// The canonical name, for commands that have no token: without a named namespace, a bare name belongs to `default`.
+    /// Returns the canonical name, for commands that have no token. A bare name belongs to the selected namespace, or
+    /// else to `default`.
     pub(crate) fn resolve_in(&self, selection: &NamespaceSelection) -> Result<Name, CliError> {
         if self.is_qualified {
             return Ok(self.name.clone());
@@ -98,7 +100,7 @@ impl ServiceArg {
         Ok(selection.single()?.map_or_else(|| self.name.clone(), |namespace| self.name.within(namespace)))
     }
 
-    /// The canonical name: a bare name belongs to the named namespace, otherwise to the token's.
+    /// Returns the canonical name. A bare name belongs to the selected namespace, or else to the token's namespace.
     pub(crate) async fn resolve(&self, client: &Client) -> Result<Name, CliError> {
         match client.selection() {
             NamespaceSelection::Unnamed if !self.is_qualified => Ok(self.name.within(&token_namespace(client).await?)),
@@ -122,7 +124,7 @@ async fn token_namespace(client: &Client) -> Result<Name, CliError> {
     }
 }
 
-/// How services of the `default` namespace are printed for people. Other services always include their namespace.
+/// How human-readable output prints services of the `default` namespace. Other services always include their namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Spelling {
     /// `web`, for users whose namespace is `default`.
@@ -133,7 +135,7 @@ pub(crate) enum Spelling {
 }
 
 impl Spelling {
-    /// The spelling for this user. Looks up the token if no namespace was named.
+    /// Returns the name format for this user. Looks up the token's namespace if none was selected.
     pub(crate) async fn for_user(client: &Client) -> Self {
         let selection = client.selection();
         if selection != NamespaceSelection::Unnamed {
@@ -146,7 +148,8 @@ impl Spelling {
         }
     }
 
-    /// The spelling without a token lookup, for commands that have no token or print only objects of the user's own namespace.
+    /// Returns the name format without a token lookup, for commands that have no token or print only objects of the
+    /// user's own namespace.
     pub(crate) fn for_selection(selection: &NamespaceSelection) -> Self {
         if *selection == NamespaceSelection::All || selection.non_default().is_some() {
             Self::Qualified
@@ -170,7 +173,8 @@ impl Spelling {
     }
 }
 
-/// Whether a canonical service name is in the named namespace. Without a named namespace, every service is.
+/// Returns whether a canonical service name is in the selected namespace. Always true if no single namespace is
+/// selected.
 pub(crate) fn is_listed(service: &str, client: &Client) -> bool {
     let own = service.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace);
     client.listed_namespace().is_none_or(|namespace| namespace.as_str() == own)
@@ -184,11 +188,11 @@ pub(crate) fn is_identity_listed(identity: &str, client: &Client) -> bool {
     }
 }
 
-/// The error for an object that was selected by ID and is outside the named namespace.
+/// Returns the error for an object that was specified by ID and is outside the selected namespace.
 pub(crate) fn outside_namespace(object: &str, client: &Client) -> CliError {
     let namespace = client.listed_namespace().unwrap_or_else(Name::default_namespace);
     CliError::usage(
         format!("nothing was changed: {object} is not in the namespace `{namespace}`"),
-        "name its namespace with --namespace, or omit the flag and unset CARRACK_NAMESPACE and CONSUL_NAMESPACE",
+        "select the correct namespace with --namespace, or omit the flag and unset CARRACK_NAMESPACE and CONSUL_NAMESPACE",
     )
 }

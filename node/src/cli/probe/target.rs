@@ -1,4 +1,4 @@
-//! A workload to probe with, as an operator names it: `SERVICE@AGENT_URL`.
+//! Parses probe targets of the form `SERVICE@AGENT_URL`.
 
 use std::fmt;
 
@@ -6,12 +6,12 @@ use carrack_authority::spiffe::Name;
 
 use crate::cli::{client::connection::normalised, error::CliError, namespace::scope::ServiceArg};
 
-/// The most workloads: every one connects to every other, and each pair has its turn within two seconds.
+/// Maximum number of workloads. Every workload connects to every other, and this limit keeps a round under two seconds.
 pub const WORKLOADS_MAX: usize = 16;
-/// How one is written.
-const FORM: &str = "write SERVICE@AGENT_URL, for example web@http://127.0.0.1:8500";
+/// The usage hint for a malformed target.
+const FORM: &str = "use SERVICE@AGENT_URL, for example web@http://127.0.0.1:8500";
 
-/// A service, and the agent that gives its leaf.
+/// A service to probe, and the agent that supplies its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     service: ServiceArg,
@@ -19,49 +19,49 @@ pub struct Target {
 }
 
 impl Target {
-    /// A service and the address of its agent's HTTP API.
+    /// Creates a target from a service and the address of its agent's HTTP API.
     pub fn new(service: Name, agent: String) -> Self {
         Self { service: service.into(), agent }
     }
 
-    /// Reads one.
+    /// Parses one `SERVICE@AGENT_URL`.
     pub fn parse(text: &str) -> Result<Self, CliError> {
         let (service, agent) = text
             .split_once('@')
-            .ok_or_else(|| CliError::usage(format!("the workload to probe with `{text}` names no agent"), FORM))?;
+            .ok_or_else(|| CliError::usage(format!("the probe target `{text}` has no agent address"), FORM))?;
         let service = service.parse::<ServiceArg>().map_err(|error| CliError::usage(error.to_string(), FORM))?;
         Ok(Self { service, agent: normalised(agent, false)? })
     }
 
-    /// Reads several: none, or at least two, without what is empty.
+    /// Parses a list of targets, skipping empty entries. The result must be empty or have at least two targets.
     pub fn parse_all<'a>(texts: impl IntoIterator<Item = &'a str>) -> Result<Vec<Self>, CliError> {
         let texts = texts.into_iter().map(str::trim).filter(|text| !text.is_empty());
         let all: Vec<Self> = texts.map(Self::parse).collect::<Result<_, _>>()?;
         match all.len() {
             1 => Err(CliError::usage(
-                format!("{} alone has no other workload to connect to", all[0]),
-                "give --probe a second time, or two workloads in CARRACK_PROBE with a comma between them",
+                format!("probing needs at least two workloads, but only {} was given", all[0]),
+                "pass --probe a second time, or list two comma-separated workloads in CARRACK_PROBE",
             )),
             count if count > WORKLOADS_MAX => Err(CliError::usage(
-                format!("{count} workloads to probe with are given, at most {WORKLOADS_MAX} are taken"),
-                "leave some out: one of each datacenter shows most",
+                format!("too many probe targets: {count} were given, but the limit is {WORKLOADS_MAX}"),
+                "remove some targets; one per datacenter is usually enough",
             )),
             _ => Ok(all),
         }
     }
 
-    /// The service.
     pub const fn service(&self) -> &ServiceArg {
         &self.service
     }
 
-    /// Whether a certificate for `service` belongs to this workload. The agent chooses the namespace of a bare name.
+    /// Returns whether a certificate for `service` belongs to this workload. A bare name matches any namespace, because
+    /// the agent chooses it.
     pub fn matches(&self, service: &Name) -> bool {
         service.local() == self.service.unresolved().local()
             && self.service.namespace().is_none_or(|namespace| namespace == service.namespace())
     }
 
-    /// The address of its agent's HTTP API.
+    /// Returns the address of the agent's HTTP API.
     pub fn agent(&self) -> &str {
         &self.agent
     }

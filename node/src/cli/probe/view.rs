@@ -1,4 +1,4 @@
-//! What a prober has seen, in words for whoever looks now and then: how many handshakes a second, how many in all, what is new of failures.
+//! Turns a prober's results into periodic reports: the handshake rate, the totals, and new failures.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -11,43 +11,43 @@ use tokio::time::Instant;
 use super::Seen;
 use crate::cli::output::visible;
 
-/// Over how long a rate is taken, at least.
+/// Minimum window over which the handshake rate is computed.
 const RATE_OVER: Duration = Duration::from_secs(1);
-/// The most looks that a rate remembers: whoever looks more often than 32 times a second gets a rate over a shorter time.
+/// Maximum number of samples kept for the rate. Sampling more than 32 times per second shortens the window.
 const LOOKS_MAX: usize = 32;
 
-/// Remembers what was told at earlier looks.
+/// Builds successive probe reports, and remembers which failures it has already reported.
 #[derive(Debug, Default)]
 pub struct View {
     looks: VecDeque<(Instant, u64)>,
-    /// What was there before, and is not counted.
+    /// The initial counts of successful and failed handshakes, which are subtracted from the totals.
     before: (u64, u64),
     failed_told: u64,
     failure_told: Option<String>,
     troubles_told: Vec<String>,
 }
 
-/// What is seen at one look.
+/// One report of the prober's progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Look {
-    /// How many succeed a second; `None` at the first look.
+    /// Successful handshakes per second, or `None` in the first report.
     pub per_second: Option<u64>,
-    /// How many have succeeded.
+    /// The number of successful handshakes.
     pub shaken: u64,
-    /// How many have failed.
+    /// The number of failed handshakes.
     pub failed: u64,
-    /// What is to be told that was not told before: a line each.
+    /// Failures and errors that have not been reported before, one per line.
     pub news: Vec<String>,
 }
 
 impl View {
-    /// A view that counts what comes after this.
+    /// Creates a reporter that counts only the handshakes after this snapshot.
     pub fn since(seen: &Seen) -> Self {
         let before = (seen.shaken, seen.failed);
         Self { before, failed_told: seen.failed, troubles_told: seen.troubles.clone(), ..Self::default() }
     }
 
-    /// Looks at what is seen now.
+    /// Records a sample of the results and returns the next report.
     pub fn look(&mut self, seen: &Seen, now: Instant) -> Look {
         self.looks.push_back((now, seen.shaken));
         let is_old = |looks: &VecDeque<(Instant, u64)>| {
@@ -76,34 +76,34 @@ impl View {
             }
         }
         if seen.troubles != self.troubles_told {
-            news.extend(seen.troubles.iter().map(|trouble| format!("no handshakes of {}", visible(trouble))));
+            news.extend(seen.troubles.iter().map(|trouble| format!("cannot probe {}", visible(trouble))));
             self.troubles_told.clone_from(&seen.troubles);
         }
         news
     }
 
-    /// What is said at the end: how many, and why some have failed or were never made.
+    /// Returns the final summary: the totals, the failure reasons, and the workloads that could not be probed.
     pub fn summary(&self, seen: &Seen) -> Vec<String> {
         let (shaken, failed) = (seen.shaken.saturating_sub(self.before.0), seen.failed.saturating_sub(self.before.1));
-        let mut lines = vec![format!("handshakes: {} in all, {} failed", grouped(shaken), grouped(failed))];
+        let mut lines = vec![format!("handshakes: {} succeeded, {} failed", grouped(shaken), grouped(failed))];
         if failed > 0 {
             let count = usize::try_from(failed).unwrap_or(usize::MAX).min(seen.failures.len());
             let failures: BTreeSet<&String> = seen.failures.iter().rev().take(count).collect();
             lines.extend(failures.into_iter().map(|why| format!("  failed: {}", visible(why))));
         }
-        lines.extend(seen.troubles.iter().map(|trouble| format!("  no handshakes of {}", visible(trouble))));
+        lines.extend(seen.troubles.iter().map(|trouble| format!("  cannot probe {}", visible(trouble))));
         lines
     }
 }
 
 impl Look {
-    /// Such as `handshakes: 187/s, 12,345 in all, 0 failed`.
+    /// Formats the report as one line, such as `handshakes: 187/s, 12,345 succeeded, 0 failed`.
     pub fn line(&self) -> String {
         let rate = self.per_second.map_or_else(String::new, |rate| format!("{}/s, ", grouped(rate)));
-        format!("handshakes: {rate}{} in all, {} failed", grouped(self.shaken), grouped(self.failed))
+        format!("handshakes: {rate}{} succeeded, {} failed", grouped(self.shaken), grouped(self.failed))
     }
 
-    /// The same for programs, with the last reasons.
+    /// Returns the report as JSON, including the most recent failure messages.
     pub fn json(&self, seen: &Seen) -> Value {
         json!({
             "PerSecond": self.per_second, "Succeeded": self.shaken, "Failed": self.failed, "Failures": seen.failures,
@@ -112,7 +112,7 @@ impl Look {
     }
 }
 
-/// A number with a comma before each third digit.
+/// Formats a number with commas as thousands separators.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let first = digits.len() % 3;

@@ -1,4 +1,5 @@
-//! One workload of the prober: it follows its leaf and its agent's bundle by blocking queries, and is made anew whenever either changes.
+//! One simulated workload of the prober. It watches its certificate and its agent's trust bundle with blocking queries,
+//! and rebuilds its TLS configuration whenever either changes.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -21,14 +22,14 @@ use crate::cli::client::Client;
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf";
-/// How long an agent may wait for something new before it answers: as Consul's clients ask.
+/// The wait time of a blocking query, as Consul's clients use it.
 const WAIT: Duration = Duration::from_secs(60);
-/// Before the next query after an answer: an agent whose answers never block is not asked more often.
+/// Delay between queries. It bounds the request rate if an agent's responses never block.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Before the next query after none, or after an answer that brings nothing new.
+/// Delay before the next query after an error or an unchanged response.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// What is followed of one workload.
+/// A workload whose certificate and trust bundle are being watched.
 pub(super) struct Followed {
     target: Target,
     told: Mutex<Told>,
@@ -38,15 +39,15 @@ pub(super) struct Followed {
 struct Told {
     leaf: Option<Leaf>,
     roots: Option<Roots>,
-    /// What is made of both.
+    /// The TLS configuration built from `leaf` and `roots`.
     workload: Option<Arc<Workload>>,
     leaf_trouble: Option<String>,
     roots_trouble: Option<String>,
-    /// Why nothing can be made of both.
+    /// The error from building the TLS configuration, if that failed.
     unusable: Option<String>,
 }
 
-/// An agent's answer for a leaf.
+/// An agent's response to a leaf certificate request.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Leaf {
@@ -61,7 +62,7 @@ fn wiped<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Zeroizing<String>
 }
 
 impl Followed {
-    /// Follows a workload by a client of its agent.
+    /// Starts watching a workload's certificate and trust bundle through a client for its agent.
     pub(super) fn start(target: Target, client: Client, tasks: &mut JoinSet<()>) -> Arc<Self> {
         let leaf_path = format!("{LEAF}/{}", target.service().unresolved().local());
         // The leaf route takes the namespace from a header, not from the path.
@@ -81,12 +82,12 @@ impl Followed {
         &self.target
     }
 
-    /// What connects, once it has a leaf and a bundle.
+    /// Returns the workload's TLS configuration, or `None` until it has both a certificate and a trust bundle.
     pub(super) fn workload(&self) -> Option<Arc<Workload>> {
         self.told(|told| told.workload.clone())
     }
 
-    /// Why it has nothing to connect with, or nothing new: what its agent said instead, or that it said nothing.
+    /// Returns the error that prevents the workload from getting or updating its certificate or trust bundle, if any.
     pub(super) fn trouble(&self) -> Option<String> {
         let trouble = self.told(|told| {
             let troubles = [&told.leaf_trouble, &told.roots_trouble, &told.unusable];
@@ -110,7 +111,8 @@ impl Followed {
                     if is_new { PAUSE } else { RETRY }
                 }
                 Err(error) => {
-                    // The next answer comes at once, also with what was known: the trouble is over then.
+                    // Forget the hash so that the next query returns immediately, even with unchanged content, and
+                    // clears the error.
                     known = None;
                     self.told(|told| take(told, Err(chain_of(&error))));
                     RETRY
@@ -144,7 +146,7 @@ impl Told {
         };
     }
 
-    /// Makes the workload anew. What cannot be used leaves the former one.
+    /// Rebuilds the TLS configuration. On error, the previous configuration stays in use.
     fn make(&mut self) -> Result<(), String> {
         let (Some(leaf), Some(roots)) = (&self.leaf, &self.roots) else { return Ok(()) };
         let text = |error: &dyn std::error::Error| chain_of(error);

@@ -1,4 +1,5 @@
-//! `carrack envoy bootstrap`: a configuration with which Envoy is the proxy of a service, with secrets and decisions from the agent.
+//! `carrack envoy bootstrap`: generates an Envoy configuration for a service's sidecar proxy. Envoy gets certificates
+//! (SDS) and authorization decisions (`ext_authz`) from the agent.
 
 mod clusters;
 
@@ -20,55 +21,56 @@ use crate::cli::{
 
 const AGENT: &str = "carrack_agent";
 const PROGRAM: &str = "local_program";
-/// The same for gRPC.
+/// The cluster for gRPC requests to the local application.
 const GRPC_PROGRAM: &str = "local_program_grpc";
-/// How long a stream may be silent: as long as a connection through Envoy's TCP proxy.
+/// Idle timeout for HTTP streams. It matches the default idle timeout of Envoy's TCP proxy.
 const SILENT_FOR: &str = "3600s";
-/// How much client data Envoy buffers while it connects to the program. Beyond that it stops reading until the connection is up.
+/// Maximum amount of client data that Envoy buffers while it connects to the application. Beyond that, Envoy stops
+/// reading until the connection is established.
 const EARLY_DATA_BYTES_MAX: u32 = 64 * 1024;
 
-const CLIENT_FIRST_NOTE: &str = "Envoy connects to the program only after the client has sent data and an intention has allowed it. If the server \
-    speaks first, as in MySQL, SMTP, FTP or NATS, clients will hang; use `carrack proxy` for such a protocol";
-const SERVER_FIRST_RISK: &str = "--insecure-server-first lets a denied client read everything that the program sends, for as long as the client sends \
-    nothing. This includes any client with a certificate from a federated trust domain. `carrack proxy` supports such protocols without this risk";
+const CLIENT_FIRST_NOTE: &str = "Envoy connects to the application only after the client has sent data and an intention has allowed it. If the server speaks first, as in MySQL, SMTP, FTP or NATS, clients will hang; use `carrack proxy` for such a protocol";
+const SERVER_FIRST_RISK: &str = "--insecure-server-first lets a denied client read everything that the application sends, for as long as the client sends nothing. This includes any client with a certificate from a federated trust domain. `carrack proxy` supports such protocols without this risk";
 
-/// Envoy.
+/// The subcommands of `carrack envoy`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum EnvoyCommand {
-    /// Print a configuration for the proxy of a service: `envoy -c FILE` runs it as it is
+    /// Print an Envoy bootstrap configuration for a service's sidecar proxy, ready for `envoy -c FILE`
     Bootstrap(BootstrapArgs),
 }
 
-/// What is spoken with the program behind the proxy.
+/// The protocol of the application behind the proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Protocol {
-    /// HTTP, also gRPC and WebSockets: intentions about requests are decided, too
+    /// HTTP, including gRPC and WebSockets; both connection-level and request-level (L7) intentions apply
     Http,
     /// Any protocol in which the client speaks first; only connection-level intentions apply. If the server speaks first, use `carrack proxy`
     Tcp,
 }
 
-/// The listener is open to the network, so nobody who names upstreams alone gets one.
-const LISTEN_HELP: &str = "Address at which other services reach this one, by mutual TLS [default: none with --upstream alone, else 0.0.0.0:8443]";
-const TO_HELP: &str = "The program behind it, which is reached in plain text [default: 127.0.0.1:8080]";
+/// Help for `--listen`. The inbound listener is exposed to the network, so it is omitted if the user specifies only
+/// upstreams.
+const LISTEN_HELP: &str = "Address on which to accept mTLS connections from other services [default: 0.0.0.0:8443, or no listener if only --upstream is given]";
+const TO_HELP: &str = "Address of the local application, to which the proxy forwards traffic in plaintext [default: 127.0.0.1:8080]";
 
-/// The proxy's place.
+/// The arguments of `carrack envoy bootstrap`.
 #[derive(Clone, Debug, Args)]
 #[command(mut_arg("listen", |argument| argument.help(LISTEN_HELP)), mut_arg("to", |argument| argument.help(TO_HELP)))]
 pub struct BootstrapArgs {
     /// Name of the service
     #[arg(value_name = "SERVICE")]
     pub service: ServiceArg,
-    /// Where the service is, and what it reaches.
+    /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
     pub place: PlaceArgs,
-    /// What the program speaks
+    /// Protocol of the application behind the proxy
     #[arg(long, value_enum, default_value = "http")]
     pub protocol: Protocol,
-    /// With --protocol tcp, connect to the program before authorization so that it can speak first. A denied client that stays silent can then read everything the program sends; prefer `carrack proxy`
+    /// With --protocol tcp, connect to the application before authorization so that it can speak first. A denied client
+    /// that sends nothing can then read everything the application sends; prefer `carrack proxy`
     #[arg(long)]
     pub insecure_server_first: bool,
-    /// Address of Envoy's own administration
+    /// Address of Envoy's admin interface
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:19000")]
     pub admin: SocketAddr,
 }
@@ -108,7 +110,8 @@ fn listener(name: &str, address: SocketAddr, filter_chain: &Value) -> Value {
     })
 }
 
-/// What an upstream is called in Envoy's configuration and metrics: after its service, and where another one is called so, after its address too.
+/// Returns an upstream's name in Envoy's configuration and metrics. The name is based on the service, plus the listen
+/// address if several upstreams would otherwise share it.
 fn name_of(upstream: &Upstream, all: &[Upstream]) -> String {
     let name = |upstream: &Upstream| match &upstream.target {
         UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
@@ -118,7 +121,7 @@ fn name_of(upstream: &Upstream, all: &[Upstream]) -> String {
     };
     let own = name(upstream);
     match all.iter().filter(|other| name(other) == own).count() {
-        // Envoy's metrics take a dot for the end of the name.
+        // Replace dots, which Envoy treats as separators in metric names.
         2.. => format!("{own}@{}", upstream.listen.to_string().replace('.', "-")),
         _ => own,
     }
@@ -136,8 +139,10 @@ fn secret(name: &str) -> Value {
     json!({ "name": name, "sds_config": { "resource_api_version": "V3", "api_config_source": source } })
 }
 
-/// Accepts only `target`. The command runs offline and does not know its own trust domain, so the secret pins it: each of these secrets is a
-/// SPIFFE validator that holds exactly one trust domain.
+/// Builds a validation context that accepts only `target`.
+///
+/// The command runs offline and does not know the local trust domain, so the SAN pattern matches any. The SDS secret
+/// pins the trust domain instead: each of these secrets is a SPIFFE validator for exactly one.
 fn upstream_validation(target: &UpstreamTarget) -> Value {
     let (matcher, roots) = match target {
         UpstreamTarget::Service(service) => {
@@ -153,7 +158,8 @@ fn upstream_validation(target: &UpstreamTarget) -> Value {
     })
 }
 
-/// Accepts every identity of our own and of federated trust domains, because `ext_authz` decides afterwards.
+/// Builds a validation context that accepts every identity of the local and federated trust domains. `ext_authz`
+/// authorizes the client afterwards.
 fn inbound_validation() -> Value {
     json!({ "default_validation_context": {}, "validation_context_sds_secret_config": secret(ROOTS_BY_DOMAIN) })
 }
@@ -166,7 +172,8 @@ fn tls(own: &Name, validation: &Value) -> Value {
     })
 }
 
-/// `connects_on_data`: delay the upstream connection until client data has passed the earlier filters.
+/// Builds a TCP proxy filter. With `connects_on_data`, the upstream connection is delayed until client data has passed
+/// the earlier filters.
 fn tcp_proxy(name: &str, cluster: &str, endpoints: &Endpoints<'_>, connects_on_data: bool) -> Value {
     let mut settings = json!({ "stat_prefix": name, "cluster": cluster });
     endpoints.add_connect_retries(&mut settings);
@@ -217,7 +224,7 @@ impl BootstrapArgs {
             cluster["transport_socket"] = extension("envoy.transport_sockets.tls", kind, tls);
             clusters.push(cluster);
         }
-        // Makes the agent serve our own roots as a SPIFFE validator, on which `upstream_validation` relies.
+        // This makes the agent serve the local roots as a SPIFFE validator, which `upstream_validation` relies on.
         let metadata = json!({ DISABLE_SPIFFE_VALIDATION: false });
         Ok(json!({
             "node": { "id": service.as_str(), "cluster": service.as_str(), "metadata": metadata },
@@ -229,10 +236,10 @@ impl BootstrapArgs {
     fn inbound(&self, service: &Name, listen: SocketAddr, program: &Endpoints<'_>) -> Value {
         let mut context = tls(service, &inbound_validation());
         if self.protocol == Protocol::Http {
-            // A gRPC client that speaks TLS itself insists on it.
+            // gRPC clients that do their own TLS require ALPN.
             context["alpn_protocols"] = json!(["h2", "http/1.1"]);
         }
-        // A resumed session would not be verified again.
+        // Disable session resumption, because a resumed session skips certificate verification.
         let tls = json!({
             "common_tls_context": context,
             "require_client_certificate": true,
@@ -251,7 +258,8 @@ impl BootstrapArgs {
                     "stat_prefix": "inbound", "grpc_service": asked_of_agent(), "transport_api_version": "V3", "include_peer_certificate": true,
                 });
                 let kind = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz";
-                // This filter checks a connection only when the client first sends data, and never holds back the program's data.
+                // The `ext_authz` network filter checks a connection only when the client first sends data, and never
+                // holds back data from the application.
                 let proxy = tcp_proxy("inbound", PROGRAM, program, !self.insecure_server_first);
                 vec![extension("envoy.filters.network.ext_authz", kind, asked), proxy]
             }
@@ -260,7 +268,8 @@ impl BootstrapArgs {
     }
 }
 
-/// The agent. A stream that is silent is probed: one that is dead would keep a secret for good.
+/// Builds the cluster for the agent's socket. HTTP/2 keepalives detect a dead SDS stream, which would otherwise leave
+/// Envoy with a stale secret indefinitely.
 fn agent(socket: &str) -> Value {
     let endpoint = json!({ "address": { "pipe": { "path": socket } } });
     let cluster = json!({
@@ -272,14 +281,14 @@ fn agent(socket: &str) -> Value {
     by_http_2(cluster, json!({ "connection_keepalive": { "interval": "30s", "timeout": "5s" } }))
 }
 
-/// Requests in one canonical form, each asked about.
+/// Builds the HTTP connection manager, which normalizes each request's path and authorizes the request with the agent.
 fn http(program: &Endpoints<'_>) -> Value {
     let asked = json!({
         "grpc_service": asked_of_agent(),
         "transport_api_version": "V3",
         "include_peer_certificate": true,
         "encode_raw_headers": true,
-        // Envoy's default is 403, which clients take for a denial and do not retry.
+        // Envoy's default is 403, which clients treat as a denial and do not retry.
         "status_on_error": { "code": "ServiceUnavailable" },
         "metadata_context_namespaces": ["envoy.filters.http.jwt_authn"],
     });
@@ -290,7 +299,7 @@ fn http(program: &Endpoints<'_>) -> Value {
         program.add_request_retries(&mut route);
         route
     };
-    // gRPC needs HTTP/2, and programs that speak something else may know HTTP/1.1 alone, whatever their clients speak.
+    // gRPC requires HTTP/2. Other applications may support only HTTP/1.1, regardless of the client's HTTP version.
     let routes = json!([
         { "match": { "prefix": "/", "grpc": {} }, "route": route(GRPC_PROGRAM) },
         { "match": { "prefix": "/" }, "route": route(PROGRAM) },
@@ -304,7 +313,8 @@ fn http(program: &Endpoints<'_>) -> Value {
         "merge_slashes": true,
         "path_with_escaped_slashes_action": "REJECT_REQUEST",
         "forward_client_cert_details": "SANITIZE_SET",
-        // The agent needs the chain while an issuer is revoked, and leaves the program the name alone.
+        // The agent needs the client's chain while an issuer is revoked. It strips the chain and passes only the
+        // identity to the application.
         "set_current_client_cert_details": { "uri": true, "chain": true },
     });
     let kind = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";

@@ -1,4 +1,5 @@
-//! What `carrack proxy` and `carrack envoy bootstrap` have in common: where a service is, whom it reaches, and the agent's socket.
+//! The flags that `carrack proxy` and `carrack envoy bootstrap` share: the inbound listener, the upstreams and the
+//! agent's socket.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
 
@@ -13,24 +14,25 @@ use crate::cli::{
     output::Output,
 };
 
-/// Where SPIFFE's clients look for the socket, too.
+/// The standard environment variable in which SPIFFE Workload API clients look for the socket.
 pub(crate) const SOCKET_VARIABLE: &str = "SPIFFE_ENDPOINT_SOCKET";
 const SOCKET: &str = "/run/carrack/agent.sock";
 
-/// The service's place in the mesh.
+/// A sidecar proxy's inbound listener, upstreams and agent socket.
 #[derive(Clone, Debug, Args)]
 pub struct PlaceArgs {
-    /// Address at which other services reach this one, by mutual TLS
+    /// Address on which to accept mTLS connections from other services
     #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<SocketAddr>,
-    /// The program behind it, which is reached in plain text
+    /// Address of the local application, to which the proxy forwards traffic in plaintext
     #[arg(long, value_name = "HOST:PORT", value_parser = host_with_port)]
     pub to: Option<String>,
-    /// Another service, by name or full SPIFFE ID. Local programs connect to LISTEN, and the proxy balances across REMOTE, which is HOST:PORT or a
-    /// comma-separated list; may be given several times
+    /// Upstream service, by name or full SPIFFE ID. The local application connects to LISTEN, and the proxy balances
+    /// across REMOTE, which is HOST:PORT or a comma-separated list; can be repeated
     #[arg(long = "upstream", value_name = "SERVICE=LISTEN@REMOTE")]
     pub upstreams: Vec<UpstreamArg>,
-    /// The agent's socket (listen.socket); default: SPIFFE_ENDPOINT_SOCKET, else /run/carrack/agent.sock
+    /// Path of the agent's Unix socket (its listen.socket setting); default: SPIFFE_ENDPOINT_SOCKET, or else
+    /// /run/carrack/agent.sock
     #[arg(long, value_name = "PATH")]
     pub socket: Option<String>,
 }
@@ -58,11 +60,11 @@ impl FromStr for UpstreamArg {
 }
 
 fn host_with_port(text: &str) -> Result<String, &'static str> {
-    has_port(text).then(|| text.to_owned()).ok_or("write a host with a port, such as 127.0.0.1:8080 or localhost:8080")
+    has_port(text).then(|| text.to_owned()).ok_or("expected HOST:PORT, such as 127.0.0.1:8080 or localhost:8080")
 }
 
 impl PlaceArgs {
-    /// The upstreams with canonical service names.
+    /// Returns the upstreams with canonical service names.
     pub(crate) fn resolve_upstreams(&self, selection: &NamespaceSelection) -> Result<Vec<Upstream>, CliError> {
         let resolve = |typed: &UpstreamArg| {
             let mut upstream = typed.upstream.clone();
@@ -74,7 +76,8 @@ impl PlaceArgs {
         self.upstreams.iter().map(resolve).collect()
     }
 
-    /// Prints a hint for each bare upstream name that means a service of `default` although `service` is in another namespace.
+    /// Prints a hint for each bare upstream name that resolves to the `default` namespace although `service` is in
+    /// another namespace.
     pub(crate) fn hint_at_bare_upstreams(
         &self,
         service: &Name,
@@ -94,14 +97,15 @@ impl PlaceArgs {
         }
     }
 
-    /// The socket's file. SPIFFE writes it as an address: `unix:///run/carrack/agent.sock`.
+    /// Returns the path of the agent's socket. Also accepts SPIFFE's URI form, such as
+    /// `unix:///run/carrack/agent.sock`.
     pub(crate) fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
         let given = self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());
         let text = given.map_or(SOCKET, String::as_str);
         let path = path_of_socket(text);
         if !path.is_absolute() {
-            let what = format!("the agent's socket `{text}` is no absolute path");
-            return Err(CliError::usage(what, "write it as unix:///run/carrack/agent.sock, or as the path alone"));
+            let what = format!("the agent's socket `{text}` is not an absolute path");
+            return Err(CliError::usage(what, "use an absolute path such as /run/carrack/agent.sock, or a URI such as unix:///run/carrack/agent.sock"));
         }
         Ok(path.into())
     }

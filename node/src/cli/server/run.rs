@@ -1,4 +1,4 @@
-//! `carrack server` and `carrack dev`: the commands that run servers in this process.
+//! Runs the long-lived commands in this process: `carrack server`, `agent`, `proxy` and `dev`.
 
 mod ignored_settings;
 
@@ -33,10 +33,11 @@ use crate::cli::{
     output::visible,
 };
 
-/// How long the first server may take until its datacenter has begun; it goes on trying after that.
+/// How long the first server waits for its datacenter to initialize before it logs the errors. Initialization continues
+/// afterwards.
 const BEGIN_WITHIN: Duration = Duration::from_secs(20);
 
-/// Runs a server until it is asked to stop.
+/// Runs a server until SIGINT or SIGTERM.
 pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
     let (loaded, start) = arguments.resolve()?;
     let reloaded = Reloaded { started: loaded.clone(), read: &|| arguments.reload(), log: |config| &config.log };
@@ -50,7 +51,7 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
         let hang_ups = HangUps::new().map_err(|source| setup("the signal handlers", source))?;
         let is_first = matches!(start, Start::Bootstrap);
         let ports = ServerPorts::of_machine().map_err(|source| setup("the signing threads", source))?;
-        // A later start may lack the token by which it was found.
+        // Persist an address that was derived from the join token, because later starts may not have the token.
         let found =
             (loaded.source("advertise.address") == Source::Found).then(|| loaded.config.advertise.raft.host.clone());
         let creates_datacenter = matches!(start, Start::Bootstrap | Start::BootstrapSecondary(_));
@@ -75,7 +76,7 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
     })
 }
 
-/// Runs the agent of this host until it is asked to stop.
+/// Runs an agent until SIGINT or SIGTERM.
 pub(in crate::cli) fn agent(
     arguments: &AgentArgs,
     login: Option<&AgentLogin>,
@@ -127,7 +128,7 @@ pub(in crate::cli) fn agent(
     })
 }
 
-/// Runs the proxy of a service until it is asked to stop.
+/// Runs a service's sidecar proxy until SIGINT or SIGTERM.
 pub(crate) fn proxy(
     options: &ProxyOptions,
     namespace: Option<&Name>,
@@ -150,7 +151,7 @@ pub(crate) fn proxy(
     })
 }
 
-/// Runs datacenters of servers until it is interrupted.
+/// Runs the development environment until SIGINT or SIGTERM.
 pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "error".into() })?;
     harden_process();
@@ -170,12 +171,12 @@ pub(crate) fn start_logs(settings: &LogSettings) -> Result<(), CliError> {
     let variable = std::env::var(logs::FILTER_VARIABLE).ok();
     let variable = variable.map(|text| log_level(&text).unwrap_or(text));
     logs::init(settings, variable.as_deref())
-        .map_err(|source| CliError::Setup { what: "the log", source: source.into() })
+        .map_err(|source| CliError::Setup { what: "logging", source: source.into() })
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("carrack").build();
-    runtime.map_err(|source| setup("the runtime", source))
+    runtime.map_err(|source| setup("the async runtime", source))
 }
 
 fn setup(what: &'static str, source: std::io::Error) -> CliError {
@@ -191,12 +192,13 @@ async fn wait_for_beginning(server: &Server) {
     };
     if timeout(BEGIN_WITHIN, begun).await.is_err() {
         for (task, trouble) in context.troubles.list() {
-            tracing::error!(task, trouble, "the datacenter has not begun yet");
+            tracing::error!(task, trouble, "the datacenter has not finished initializing");
         }
     }
 }
 
-/// Says what runs, and for the first server what an operator does next.
+/// Prints the server's identity and HTTP address. For a datacenter's first server, also prints the operator's next
+/// steps.
 fn announce(server: &Server, is_first: bool, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
     let (identity, config) = (&server.context().identity, server.config());
     let mut text = format!(
@@ -208,16 +210,14 @@ fn announce(server: &Server, is_first: bool, output: &mut (dyn Write + Send)) ->
     }
     if is_first {
         text.push_str(
-            "\nThe datacenter exists. Next, on this machine:\n  \
-             carrack acl bootstrap                 # the management token, shown once; export it as CARRACK_TOKEN\n  \
-             carrack token join --node <name>      # then on each further machine: carrack server --join <token>\n",
+            "\nThe datacenter has been created. Next, run on this host:\n  carrack acl bootstrap                 # prints the management token once; export it as CARRACK_TOKEN\n  carrack token join --node <name>      # then, on each additional server: carrack server --join <token>\n",
         );
     }
     let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
     written.map_err(|source| setup("standard output", source))
 }
 
-/// Steps on a terminal: the one under way turns.
+/// Shows progress on a terminal, with a spinner next to the current step.
 struct Spinner(ProgressBar);
 
 impl Spinner {
@@ -244,7 +244,7 @@ impl Progress for Spinner {
     }
 }
 
-/// Steps where nobody watches: a line each.
+/// Shows progress as one line per step, for use when standard error is not a terminal.
 struct Lines;
 
 impl Progress for Lines {
@@ -261,7 +261,7 @@ impl Progress for Lines {
     }
 }
 
-/// Progress is no result: it goes to standard error, and nothing is lost if that is closed.
+/// Writes a progress line to standard error. Write errors are ignored, because progress is only informational.
 fn write_line(text: &str) {
     drop(writeln!(std::io::stderr(), "{}", visible(text)));
 }

@@ -1,4 +1,4 @@
-//! The settings of a server or agent as flags: one for each key of its configuration, beside `--config`.
+//! Generates one command-line flag for each configuration key of a server or agent, in addition to `--config`.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -10,10 +10,10 @@ use carrack_base::config::{
 };
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-/// A configuration file and the flags that beat it. `F`: the flags.
+/// A configuration file and the flags `F` that override it.
 #[derive(Clone, Debug, Args)]
 pub struct ConfigArgs<F: Args> {
-    /// Configuration file in TOML; variables and flags override it
+    /// Configuration file in TOML; environment variables and flags override its values
     #[arg(long, value_name = "FILE", env = "CARRACK_CONFIG", hide_env_values = true)]
     pub config: Option<PathBuf>,
     /// The settings that were given as flags.
@@ -22,41 +22,41 @@ pub struct ConfigArgs<F: Args> {
 }
 
 impl ConfigArgs<ServerFlags> {
-    /// The configuration of file, environment and flags.
-    /// `found` stands below all of it.
+    /// Loads the configuration from the file, environment and flags. `found` holds derived values, which have lower
+    /// precedence than all three.
     pub fn load(&self, purpose: Purpose, found: BTreeMap<&'static str, String>) -> Result<Loaded, ConfigError> {
         load(&Layers { found, ..self.layers() }, purpose)
     }
 
-    /// What the flags say, with file and environment.
+    /// Returns the configuration layers: file, environment and flags.
     pub fn layers(&self) -> Layers {
         Layers::of_process(self.config.clone(), self.settings.0.clone())
     }
 }
 
 impl ConfigArgs<AnyFlags> {
-    /// What the flags say, with file and environment.
+    /// Returns the configuration layers: file, environment and flags.
     pub fn layers(&self) -> Layers {
         Layers::of_process(self.config.clone(), self.settings.0.clone())
     }
 }
 
 impl ConfigArgs<AgentFlags> {
-    /// The configuration of file, environment and flags.
+    /// Loads the configuration from the file, environment and flags.
     pub fn load(&self) -> Result<Loaded<AgentConfig>, ConfigError> {
         load_agent(&Layers::of_process(self.config.clone(), self.settings.0.clone()))
     }
 }
 
-/// The settings of a server that were given as flags: the values as text, by key.
+/// The server settings that were passed as flags, as unparsed values by key.
 #[derive(Clone, Debug, Default)]
 pub struct ServerFlags(pub BTreeMap<&'static str, String>);
 
-/// The same of an agent.
+/// The agent settings that were passed as flags, as unparsed values by key.
 #[derive(Clone, Debug, Default)]
 pub struct AgentFlags(pub BTreeMap<&'static str, String>);
 
-/// The settings of either: of a server, and those that an agent alone has.
+/// The settings that were passed as flags to a command that accepts both server and agent settings.
 #[derive(Clone, Debug, Default)]
 pub struct AnyFlags(pub BTreeMap<&'static str, String>);
 
@@ -87,10 +87,10 @@ macro_rules! flags_of {
 
 flags_of!(ServerFlags, of(&SERVER));
 flags_of!(AgentFlags, of(&AGENT));
-// What both have, has the same name and flag with both.
+// A setting that servers and agents share has the same name and flag in both, so it is added only once.
 flags_of!(AnyFlags, of(&SERVER).chain(of(&AGENT).filter(|(_, key)| SERVER.find(key.name).is_none())));
 
-/// The settings of one kind of process.
+/// Returns the keys of a schema, each paired with the schema.
 fn of(schema: &'static Schema) -> impl Iterator<Item = (&'static Schema, &'static Key)> {
     schema.keys.iter().map(move |key| (schema, key))
 }

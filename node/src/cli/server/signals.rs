@@ -1,4 +1,4 @@
-//! The signals of a service manager: SIGTERM and SIGINT end a process, SIGHUP has it read its configuration again.
+//! Signal handling: SIGTERM and SIGINT shut the process down, and SIGHUP reloads its configuration.
 
 use carrack_base::{
     config::{ConfigError, Loaded, LogSettings},
@@ -7,10 +7,10 @@ use carrack_base::{
 use carrack_raft::error_chain::chain_of;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The one setting that changes while a process runs.
+/// The only setting that takes effect without a restart.
 const CHANGES_NOW: &str = "log.level";
 
-/// What a process was started with, and how it is read again.
+/// The configuration that the process started with, and the function that reloads it.
 pub(crate) struct Reloaded<'a, C> {
     pub(crate) started: Loaded<C>,
     pub(crate) read: &'a (dyn Fn() -> Result<Loaded<C>, ConfigError> + Send + Sync),
@@ -18,38 +18,38 @@ pub(crate) struct Reloaded<'a, C> {
 }
 
 impl<C> Reloaded<'_, C> {
-    /// Reads the configuration again; says what has changed, and what will at the next start.
+    /// Reloads the configuration and applies the log level. Logs the changed settings that require a restart.
     fn reload(&self) {
         let loaded = match (self.read)() {
             Ok(loaded) => loaded,
             Err(error) => {
-                tracing::error!(error = %chain_of(&error), "SIGHUP: the configuration cannot be read, and nothing changes");
+                tracing::error!(error = %chain_of(&error), "SIGHUP: the configuration cannot be read; keeping the current settings");
                 return;
             }
         };
         let level = &(self.log)(&loaded.config).level;
         match std::env::var(logs::FILTER_VARIABLE) {
             Ok(level) => {
-                tracing::info!(%level, "SIGHUP: the configuration is read again; {} decides what is logged", logs::FILTER_VARIABLE)
+                tracing::info!(%level, "SIGHUP: reloaded the configuration; {} overrides the log level", logs::FILTER_VARIABLE)
             }
             Err(_) => match logs::set_level(level) {
-                Ok(()) => tracing::info!(%level, "SIGHUP: the configuration is read again"),
-                Err(error) => tracing::error!(error = %chain_of(&error), "SIGHUP: the log continues in the same file"),
+                Ok(()) => tracing::info!(%level, "SIGHUP: reloaded the configuration"),
+                Err(error) => tracing::error!(error = %chain_of(&error), "SIGHUP: failed to change the log level; keeping the current one"),
             },
         }
         let later = self.started.changed(&loaded);
         let later: Vec<&str> = later.into_iter().filter(|name| *name != CHANGES_NOW).collect();
         if !later.is_empty() {
-            tracing::warn!(settings = later.join(", "), "these settings have changed, and hold from the next start on");
+            tracing::warn!(settings = later.join(", "), "these settings have changed, but take effect only after a restart");
         }
     }
 }
 
-/// SIGHUP, from the moment on at which it no longer ends the process.
+/// The SIGHUP handler. Once it is installed, SIGHUP no longer terminates the process.
 pub(crate) struct HangUps(Signal);
 
-/// SIGINT and SIGTERM, from the moment on at which the process ends by itself. It is heard before anybody is told that the process runs: a
-/// signal that comes just then would be lost otherwise.
+/// The SIGINT and SIGTERM handlers for graceful shutdown. Install them before announcing that the process is ready, or
+/// a signal sent right after the announcement could be missed.
 pub(crate) struct Ends {
     interrupt: Signal,
     terminate: Signal,
@@ -60,7 +60,7 @@ impl Ends {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
-    /// Waits for one of them.
+    /// Waits for SIGINT or SIGTERM.
     pub(crate) async fn come(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -74,7 +74,7 @@ impl HangUps {
         signal(SignalKind::hangup()).map(Self)
     }
 
-    /// Waits until the process is to end.
+    /// Reloads the configuration on each SIGHUP, until SIGINT or SIGTERM arrives.
     pub(crate) async fn until_stopped<C>(mut self, mut ends: Ends, reloaded: &Reloaded<'_, C>) {
         loop {
             tokio::select! {

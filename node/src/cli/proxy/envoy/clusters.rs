@@ -1,4 +1,5 @@
-//! Envoy clusters for the local program and for upstreams: address resolution, load balancing, failover and TCP keep-alive.
+//! Envoy clusters for the local application and for upstreams: address resolution, load balancing, failover and TCP
+//! keep-alive.
 
 use std::net::IpAddr;
 
@@ -17,7 +18,8 @@ const ATTEMPTS_PER_NAME: usize = 16;
 /// Connection attempts for each IP address of a list. Concurrent connections share one round-robin position, so an attempt can repeat an
 /// address that has not been ejected yet.
 const ATTEMPTS_PER_ADDRESS: usize = 3;
-/// Concurrent retries of HTTP requests. Envoy's default is 3; this is its default for concurrent requests.
+/// Maximum number of concurrent HTTP retries. Envoy's default is only 3, so this uses its default limit for concurrent
+/// requests.
 const CONCURRENT_RETRIES_MAX: u32 = 1024;
 
 /// The addresses of a cluster.
@@ -58,7 +60,7 @@ impl<'a> Endpoints<'a> {
         Self::Hosts(addresses.iter().map(|address| split(address)).collect())
     }
 
-    /// How often to try to connect, or `None` if there is only one endpoint.
+    /// Returns the number of connection attempts, or `None` if there is only one endpoint.
     fn connect_attempts(&self) -> Option<usize> {
         match self {
             Self::Localhost(_) => None,
@@ -125,9 +127,10 @@ impl<'a> Endpoints<'a> {
     }
 }
 
-/// Ejects an address after one failed connection. Error responses from a program do not count.
+/// Configures outlier detection to eject an address after one failed connection. Error responses from the application
+/// do not count.
 fn add_failover(cluster: &mut Value) {
-    // A client waits this long for each address that drops packets.
+    // Use a shorter timeout, because a client waits this long for each address that drops packets.
     cluster["connect_timeout"] = "2s".into();
     cluster["outlier_detection"] = json!({
         "split_external_local_origin_errors": true,
@@ -141,7 +144,8 @@ fn add_failover(cluster: &mut Value) {
         "max_ejection_time": "30s",
     });
     cluster["common_lb_config"] = json!({
-        // Envoy uses ejected addresses only when all are ejected. By default it does so once half of them are.
+        // With this threshold, Envoy uses ejected addresses only when all are ejected. By default it does so once half
+        // of them are.
         "healthy_panic_threshold": { "value": 0.1 },
         // By default an ejection reaches the worker threads up to a second later, and retries can run out meanwhile.
         "update_merge_window": "0s",
@@ -149,7 +153,7 @@ fn add_failover(cluster: &mut Value) {
     cluster["circuit_breakers"] = json!({ "thresholds": [{ "max_retries": CONCURRENT_RETRIES_MAX }] });
 }
 
-/// Lets a cluster be spoken to by HTTP/2.
+/// Configures a cluster to use HTTP/2.
 pub(super) fn by_http_2(mut cluster: Value, options: Value) -> Value {
     cluster["typed_extension_protocol_options"] = json!({
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
@@ -160,7 +164,8 @@ pub(super) fn by_http_2(mut cluster: Value, options: Value) -> Value {
     cluster
 }
 
-/// TCP keep-alive for a listener, whose connections inherit it. The numbers are Linux's. Older versions of Envoy reject a listener's
+/// Returns the socket options that enable TCP keep-alive on a listener, whose connections inherit them. The option
+/// numbers are specific to Linux. Raw options are used because older versions of Envoy reject a listener's
 /// `tcp_keepalive` field.
 pub(super) fn keepalive_socket_options() -> Value {
     let (socket, tcp) = (1, 6);

@@ -1,4 +1,4 @@
-//! Warns about settings of a server that the datacenter's replicated state overrides.
+//! Warns about server settings that have no effect because the datacenter's replicated state overrides them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,10 +6,10 @@ use carrack_authority::state::Cluster;
 use carrack_base::config::{Loaded, Recovery};
 use carrack_daemon::server::context::Context;
 
-/// Interval at which a starting server checks whether its state has the datacenter's record.
+/// Interval at which a starting server checks whether its replicated state contains the cluster record.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Settings that only initialize the CA configuration of a primary.
+/// Settings that only initialize the CA configuration when a primary datacenter is bootstrapped.
 const INITIAL_CA_SETTINGS: [&str; 7] = [
     "ca.leaf_cert_ttl",
     "ca.intermediate_cert_ttl",
@@ -20,7 +20,8 @@ const INITIAL_CA_SETTINGS: [&str; 7] = [
     "ca.csr_max_concurrent",
 ];
 
-/// Logs the warnings. A server that joins must first replicate the datacenter's record.
+/// Logs a warning for each ignored setting. Waits for the cluster record first, because a joining server has to
+/// replicate it.
 pub(super) async fn warn(loaded: Loaded, context: Arc<Context>, creates_datacenter: bool) {
     loop {
         let applied = context.replica.state();
@@ -41,7 +42,7 @@ fn warnings(loaded: &Loaded, cluster: &Cluster, is_secondary: bool, creates_data
         |names: &[&str], why: &str| warnings.extend(names.iter().filter_map(|name| loaded.no_effect(name, why)));
     if let Some(configured) = loaded.config.trust_domain.as_ref().filter(|name| **name != cluster.trust_domain) {
         let why = format!(
-            "it is `{configured}`, but the trust domain was set to `{}` at bootstrap and cannot change",
+            "it is set to `{configured}`, but the trust domain was set to `{}` at bootstrap and cannot change",
             cluster.trust_domain
         );
         ignore(&["trust_domain"], &why);
