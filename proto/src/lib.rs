@@ -1,55 +1,56 @@
-//! The wire (protobuf) and the store (versioned, checksummed envelopes).
+//! carrack's serialization formats: protobuf messages for the network, and versioned, checksummed envelopes for
+//! storage.
 
 pub mod codec;
 pub mod convert;
 pub mod stored;
 
-/// The services and messages between the servers of one datacenter.
+/// gRPC services and messages between the servers of one datacenter.
 pub mod raft {
     tonic::include_proto!("carrack.raft.v1");
 }
 
-/// The services and messages that a server offers to joiners, agents and clients.
+/// gRPC services and messages that a server provides to joining nodes, agents and clients.
 pub mod server {
     tonic::include_proto!("carrack.server.v1");
 }
 
-/// The services and messages that a server offers to agents.
+/// gRPC services and messages that a server provides to agents.
 pub mod agent {
     tonic::include_proto!("carrack.agent.v1");
 }
 
-/// The services and messages between the servers of different datacenters.
+/// gRPC services and messages between the servers of different datacenters.
 pub mod wan {
     tonic::include_proto!("carrack.wan.v1");
 }
 
-/// The identity service of Linkerd, as its proxies call it.
+/// Linkerd's identity service, which Linkerd proxies call to get certificates.
 pub mod linkerd {
     tonic::include_proto!("io.linkerd.proxy.identity");
 }
 
-/// SPIFFE's Workload API, as its clients call it.
+/// The SPIFFE Workload API.
 pub mod workload {
     tonic::include_proto!("_");
 }
 
-/// What carrack's own proxy asks at the agent's socket.
+/// The gRPC API that carrack's built-in proxy calls on the agent's Unix socket.
 pub mod socket {
     tonic::include_proto!("carrack.socket.v1");
 }
 
-/// Envoy's discovery of secrets.
+/// Envoy's Secret Discovery Service (SDS).
 pub mod envoy_secrets {
     tonic::include_proto!("envoy.service.secret.v3");
 }
 
-/// Envoy's external authorisation.
+/// Envoy's external authorization service (`ext_authz`).
 pub mod envoy_auth {
     tonic::include_proto!("envoy.service.auth.v3");
 }
 
-/// The CA of Istio, as its proxies call it.
+/// Istio's CA service, which Istio proxies call to get certificates.
 pub mod istio {
     tonic::include_proto!("istio.v1.auth");
 }

@@ -1,5 +1,7 @@
-//! What lies on disk and what servers of one datacenter send each other: serde + bincode inside an envelope that names its
-//! schema and kind and carries a checksum. Each schema version keeps its own types; golden bytes of each decode for ever.
+//! The format of data on disk, also used for messages between the servers of one datacenter. Values are encoded with
+//! serde and bincode inside an envelope that holds a schema version, a payload kind and a checksum.
+//!
+//! Each schema version keeps its own types. The golden bytes of every version must remain decodable.
 
 mod digest;
 mod envelope;

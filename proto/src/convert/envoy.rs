@@ -1,10 +1,11 @@
-//! What Envoy is told as a message within a message.
+//! Packs messages for Envoy into protobuf `Any` values.
 
 use prost::Message;
 
 use crate::envoy_secrets::Any;
 
-/// A message with the name of its type, which is an address by form alone: `type.googleapis.com/envoy...`.
+/// Wraps `message` in an `Any`. `type_url` (`type.googleapis.com/envoy...`) only identifies the type and is never
+/// fetched.
 pub fn packed(type_url: &str, message: &impl Message) -> Any {
     Any { type_url: type_url.into(), value: message.encode_to_vec().into() }
 }

@@ -1,4 +1,4 @@
-//! What datacenters say to each other, as values of the domain.
+//! Conversions between domain types and the protobuf messages that datacenters exchange over the WAN.
 
 mod acl;
 mod digest;
@@ -35,13 +35,12 @@ use self::{
 };
 use crate::wan;
 
-/// A message that is not in its form.
+/// A message from another server that has a missing or invalid field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} in a message of another server is not in its form: {reason}")]
+#[error("invalid {what} in a message from another server: {reason}")]
 pub struct BadMessage {
-    /// Which field.
+    /// Description of the invalid field.
     pub what: &'static str,
-    /// What is wrong.
     pub reason: String,
 }
 
@@ -49,12 +48,12 @@ pub(super) fn bad(what: &'static str, reason: impl ToString) -> BadMessage {
     BadMessage { what, reason: reason.to_string() }
 }
 
-/// A public key of an accepted kind.
+/// Parses a DER-encoded SubjectPublicKeyInfo. Fails if the key type is not supported.
 pub fn public_key_from_wire(spki: &[u8]) -> Result<PublicKey, BadMessage> {
-    PublicKey::from_spki(spki).map_err(|error| bad("key of JWT-SVIDs", error))
+    PublicKey::from_spki(spki).map_err(|error| bad("JWT-SVID signing key", error))
 }
 
-/// A table's number on the wire.
+/// Converts a replicated table to its protobuf enum value.
 pub const fn table_to_wire(table: Table) -> wan::Table {
     match table {
         Table::Ca => wan::Table::Ca,
@@ -67,7 +66,7 @@ pub const fn table_to_wire(table: Table) -> wan::Table {
     }
 }
 
-/// The table of this number.
+/// Converts a protobuf enum value to a replicated table.
 pub fn table_from_wire(number: i32) -> Result<Table, BadMessage> {
     match wan::Table::try_from(number) {
         Ok(wan::Table::Ca) => Ok(Table::Ca),
@@ -77,11 +76,11 @@ pub fn table_from_wire(number: i32) -> Result<Table, BadMessage> {
         Ok(wan::Table::Intentions) => Ok(Table::Intentions),
         Ok(wan::Table::Revocations) => Ok(Table::Revocations),
         Ok(wan::Table::RevokedIssuers) => Ok(Table::RevokedIssuers),
-        Ok(wan::Table::Unspecified) | Err(_) => Err(bad("table", format!("there is no table {number}"))),
+        Ok(wan::Table::Unspecified) | Err(_) => Err(bad("table", format!("unknown table number {number}"))),
     }
 }
 
-/// A cursor as it is sent.
+/// Converts a replication cursor to its protobuf form.
 pub fn cursor_to_wire(cursor: &Cursor) -> wan::Cursor {
     wan::Cursor {
         revision: cursor.revision.0,
@@ -90,7 +89,7 @@ pub fn cursor_to_wire(cursor: &Cursor) -> wan::Cursor {
     }
 }
 
-/// The cursor that was sent; none is the beginning.
+/// Parses a replication cursor. A missing cursor means the start of the table.
 pub fn cursor_from_wire(cursor: Option<wan::Cursor>) -> Result<Cursor, BadMessage> {
     let cursor = cursor.unwrap_or_default();
     Ok(Cursor {
@@ -100,7 +99,8 @@ pub fn cursor_from_wire(cursor: Option<wan::Cursor>) -> Result<Cursor, BadMessag
     })
 }
 
-/// A change with where its follower is then, as it is sent.
+/// Builds the response that carries one table change to a secondary datacenter. `to` is the secondary's cursor after it
+/// applies the change.
 pub fn heard_to_wire(change: &Change, to: &Cursor, is_all: bool, primary_revision: Revision) -> wan::FollowResponse {
     let change = match change {
         Change::Nothing => None,
@@ -160,7 +160,8 @@ pub fn heard_to_wire(change: &Change, to: &Cursor, is_all: bool, primary_revisio
     wan::FollowResponse { to, primary_revision, is_all, change, ..wan::FollowResponse::default() }
 }
 
-/// The change that was sent, with where its follower is then, whether that was all, and the primary's revision.
+/// Parses a replication response from the primary. Returns the change, the secondary's cursor after applying it,
+/// whether the secondary has then caught up, and the primary's revision.
 pub fn heard_from_wire(response: wan::FollowResponse) -> Result<(Change, Cursor, bool, Revision), BadMessage> {
     let (to, is_all) = (cursor_from_wire(response.to)?, response.is_all);
     let change = match response.change {
@@ -228,14 +229,14 @@ fn ca_to_wire(ca: &CaTable, switches: &Switches) -> wan::CaTable {
 }
 
 fn ca_from_wire(ca: wan::CaTable) -> Result<CaTable, BadMessage> {
-    let config = ca.config.ok_or_else(|| bad("CA configuration", "it is missing"))?;
+    let config = ca.config.ok_or_else(|| bad("CA configuration", "the field is missing"))?;
     Ok(CaTable {
         trust_domain: ca.trust_domain.parse().map_err(|error| bad("trust domain", error))?,
         config: CaConfig {
             leaf_ttl: Duration::from_millis(config.leaf_ttl_ms),
             intermediate_ttl: Duration::from_millis(config.intermediate_ttl_ms),
             root_ttl: Duration::from_millis(config.root_ttl_ms),
-            key_kind: config.key_kind.parse().map_err(|error| bad("key kind", error))?,
+            key_kind: config.key_kind.parse().map_err(|error| bad("key type", error))?,
             csr_max_per_second: config.csr_max_per_second,
             csr_max_concurrent: config.csr_max_concurrent,
         },
@@ -275,7 +276,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, BadMessage> {
         wan::RootPhase::Prepared => RootPhase::Prepared,
         wan::RootPhase::Active => RootPhase::Active,
         wan::RootPhase::Retired => RootPhase::Retired,
-        wan::RootPhase::Unspecified => return Err(bad("root", format!("there is no phase {}", root.phase))),
+        wan::RootPhase::Unspecified => return Err(bad("root", format!("unknown phase {}", root.phase))),
     };
     let bridge = root.bridge.map(|bridge| {
         Ok::<_, BadMessage>(Bridge {
@@ -291,7 +292,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, BadMessage> {
             provider: root.provider,
             certificate: der_from_wire(&root.certificate),
             chain: root.chain.iter().map(|der| der_from_wire(der)).collect(),
-            key_kind: root.key_kind.parse().map_err(|error| bad("key kind", error))?,
+            key_kind: root.key_kind.parse().map_err(|error| bad("key type", error))?,
             not_before: Timestamp(root.not_before_ms),
             not_after: Timestamp(root.not_after_ms),
             sealed_key: None,
@@ -331,12 +332,12 @@ fn datacenter_from_wire(datacenter: wan::Datacenter) -> Result<KnownDatacenter, 
     Ok(KnownDatacenter { datacenter, servers })
 }
 
-/// A datacenter's servers as they are sent.
+/// Converts a datacenter's server IDs to their protobuf form.
 pub fn servers_to_wire(servers: &KnownServers) -> wan::Servers {
     wan::Servers { present: servers.present.iter().map(|node| node.0).collect(), next: servers.next.0 }
 }
 
-/// The servers that were sent; whether a datacenter can have them, the state says.
+/// Converts a datacenter's server IDs from their protobuf form. The state machine validates them later.
 pub fn servers_from_wire(servers: &wan::Servers) -> KnownServers {
     KnownServers { present: servers.present.iter().copied().map(NodeId).collect(), next: NodeId(servers.next) }
 }
@@ -351,7 +352,7 @@ fn revocation_to_wire(revocation: &Revocation) -> wan::Revocation {
 }
 
 fn revocation_from_wire(revocation: wan::Revocation) -> Result<Revocation, BadMessage> {
-    let serial = <[u8; 20]>::try_from(&*revocation.serial).map_err(|error| bad("serial of a revocation", error))?;
+    let serial = <[u8; 20]>::try_from(&*revocation.serial).map_err(|error| bad("serial number of a revocation", error))?;
     Ok(Revocation {
         serial: Serial(serial),
         until: Timestamp(revocation.until_ms),
@@ -362,7 +363,7 @@ fn revocation_from_wire(revocation: wan::Revocation) -> Result<Revocation, BadMe
     })
 }
 
-/// A revoked issuer as it is sent.
+/// Converts a revoked issuer to its protobuf form.
 pub fn revoked_issuer_to_wire(revoked: &RevokedIssuer) -> wan::RevokedIssuer {
     wan::RevokedIssuer {
         issuer: Bytes::copy_from_slice(&revoked.issuer.0),
@@ -373,7 +374,7 @@ pub fn revoked_issuer_to_wire(revoked: &RevokedIssuer) -> wan::RevokedIssuer {
     }
 }
 
-/// The revoked issuer that was sent.
+/// Parses a revoked issuer from its protobuf form.
 pub fn revoked_issuer_from_wire(revoked: wan::RevokedIssuer) -> Result<RevokedIssuer, BadMessage> {
     Ok(RevokedIssuer {
         issuer: key_id_from_wire("revoked issuer", &revoked.issuer)?,
@@ -400,12 +401,12 @@ fn key_from_wire(what: &'static str, key: &[u8]) -> Result<Option<Uuid>, BadMess
     if key.is_empty() { Ok(None) } else { uuid_from_wire(what, key).map(Some) }
 }
 
-/// A UUID's 16 bytes.
+/// Encodes a UUID as 16 bytes.
 pub fn uuid_to_wire(id: Uuid) -> Bytes {
     Bytes::copy_from_slice(id.as_bytes())
 }
 
-/// The UUID of 16 bytes.
+/// Parses a UUID from 16 bytes.
 pub fn uuid_from_wire(what: &'static str, bytes: &[u8]) -> Result<Uuid, BadMessage> {
     Uuid::from_slice(bytes).map_err(|error| bad(what, error))
 }
@@ -414,12 +415,12 @@ fn uuids(what: &'static str, all: &[Bytes]) -> Result<Vec<Uuid>, BadMessage> {
     all.iter().map(|bytes| uuid_from_wire(what, bytes)).collect()
 }
 
-/// The name of this text.
+/// Parses and validates a name. `what` describes the field for the error message.
 pub fn name_from_wire(what: &'static str, text: &str) -> Result<Name, BadMessage> {
     Name::parse(what, text).map_err(|error| bad(what, error))
 }
 
-/// The name of a service, with its namespace if that is another than `default`.
+/// Parses a service name, which includes its namespace unless that is `default`.
 pub fn service_from_wire(what: &'static str, text: &str) -> Result<Name, BadMessage> {
     Name::parse_service(what, text).map_err(|error| bad(what, error))
 }
@@ -428,17 +429,17 @@ fn names(what: &'static str, texts: &[String]) -> Result<Vec<Name>, BadMessage> 
     texts.iter().map(|text| name_from_wire(what, text)).collect()
 }
 
-/// A key identifier of 20 bytes.
+/// Parses a 20-byte key identifier.
 pub fn key_id_from_wire(what: &'static str, bytes: &[u8]) -> Result<KeyId, BadMessage> {
     <[u8; 20]>::try_from(bytes).map(KeyId).map_err(|error| bad(what, error))
 }
 
-/// A DER value's bytes.
+/// Copies a DER value into a protobuf `bytes` field.
 pub fn der_to_wire(der: &Der) -> Bytes {
     Bytes::copy_from_slice(der.as_bytes())
 }
 
-/// The DER value of these bytes.
+/// Wraps bytes as a DER value, without validating them.
 pub fn der_from_wire(bytes: &[u8]) -> Der {
     Der::from(bytes)
 }

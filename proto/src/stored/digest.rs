@@ -1,11 +1,13 @@
-//! Digests of a whole state: replicas that applied the same entries have the same, whatever way they came there.
+//! Digests of the whole replicated state. Replicas that have applied the same log entries have the same digest, whether
+//! they replayed the log or installed a snapshot.
 
 use carrack_authority::{State, id::Digest, state::StateRecord};
 use sha2::{Digest as _, Sha256};
 
 use super::envelope::{EncodeError, Kind, Schema, encode_with};
 
-/// SHA-256 over the records of the state, each as a snapshot of the state's own schema holds it.
+/// Returns the SHA-256 hash of all state records. Each record is encoded as in a snapshot, with the schema of the
+/// state's feature level.
 pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
     let schema = Schema::of(state.feature_level());
     let (mut hash, mut bytes) = (Sha256::new(), Vec::new());
@@ -17,8 +19,11 @@ pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
     Ok(Digest(hash.finalize().into()))
 }
 
-/// A digest that costs little where there are many leaves, in whatever order a release has the records. The head of the issuance log, which
-/// is a chain, stands for every recorded leaf, and their number for those that have not expired.
+/// Returns a state digest that is cheap to compute even with many certificates, and independent of the order in which a
+/// release lists the records.
+///
+/// Issuance records are skipped. The head of the issuance log's hash chain covers every recorded certificate, and a
+/// count covers the unexpired ones.
 pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
     let schema = Schema::of(state.feature_level());
     let (mut sum, mut bytes) = (Sum::default(), Vec::new());
@@ -31,14 +36,14 @@ pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
     Ok(sum.digest())
 }
 
-/// The sum of the digests of values: their order does not matter.
+/// An order-independent digest of a set of values: the sum of their SHA-256 hashes.
 #[derive(Default)]
 pub(crate) struct Sum([u64; 4]);
 
 impl Sum {
     pub(crate) fn add(&mut self, value: &[u8]) {
         for (part, hash) in self.0.iter_mut().zip(Sha256::digest(value).chunks_exact(8)) {
-            *part = part.wrapping_add(u64::from_le_bytes(hash.try_into().expect("a chunk has eight bytes")));
+            *part = part.wrapping_add(u64::from_le_bytes(hash.try_into().expect("each chunk is eight bytes long")));
         }
     }
 

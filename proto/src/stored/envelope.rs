@@ -1,42 +1,42 @@
-//! The envelope `magic u16 | schema u16 | kind u8 | flags u8 | length u32 | crc32c u32 | payload`, little-endian.
-//! The checksum covers the header before it and the payload; the payload is bincode with fixed-width integers.
+//! The envelope format: `magic u16 | schema u16 | kind u8 | flags u8 | length u32 | crc32c u32 | payload`,
+//! little-endian. The checksum covers the preceding header fields and the payload. The payload is bincode with
+//! fixed-width integers.
 
 use bincode::Options;
 use carrack_authority::{id::FeatureLevel, parameters::Parameters};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The bytes before the payload.
+/// Size of the envelope header.
 pub const HEADER_BYTES: usize = 14;
 
-/// The largest payload: far above any entry or snapshot chunk that is written, so that a damaged length never makes us allocate
-/// more than this.
+/// Maximum payload size. It is far above the size of any real log entry or snapshot chunk, and limits how much memory a
+/// corrupt length field can cause to be allocated.
 pub const PAYLOAD_BYTES_MAX: usize = Parameters::DEFAULT.envelope_payload_bytes;
 
 /// "ck", the first two bytes of every envelope.
 const MAGIC: u16 = u16::from_le_bytes(*b"ck");
 
-/// Where the checksum stands: the bytes before it are covered by it.
+/// Offset of the checksum in the header. The checksum covers the header bytes before this offset.
 const CHECKSUM_AT: usize = 10;
 
-/// The version of the types in a payload: the feature level of the state that wrote it.
+/// The schema version of a payload. It equals the feature level of the state that wrote the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Schema(u16);
 
 impl Schema {
-    /// The first schema; also what is written before the state has a feature level.
+    /// The first schema version. It is also used until the state has a feature level.
     pub const FIRST: Self = Self(1);
 
-    /// The newest schema that this build understands.
+    /// Returns the newest schema version that this build can read.
     pub fn newest() -> Self {
         Self::of(FeatureLevel::SUPPORTED)
     }
 
-    /// The schema that a state of this feature level is written in.
+    /// Returns the schema version for a state at feature level `level`.
     pub fn of(level: FeatureLevel) -> Self {
         Self(u16::try_from(level.0).unwrap_or(u16::MAX)).max(Self::FIRST)
     }
 
-    /// The version as a number.
     pub fn number(self) -> u16 {
         self.0
     }
@@ -44,7 +44,7 @@ impl Schema {
 
 macro_rules! kinds {
     ($($(#[$meta:meta])* $name:ident = $number:literal,)*) => {
-        /// What a payload is. Numbers are never given to something else.
+        /// The type of an envelope's payload. The numbers are persisted and must never be reused.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
         pub enum Kind {
@@ -52,7 +52,6 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            /// The kind with this number.
             fn from_number(number: u8) -> Option<Self> {
                 match number {
                     $($number => Some(Self::$name),)*
@@ -64,116 +63,114 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// One entry of the log with its log id: [`super::v1::LogEntry`].
+    /// A Raft log entry with its log ID: [`super::v1::LogEntry`].
     LogEntry = 1,
-    /// The commands of an entry and their stamp.
+    /// The commands of a log entry and their timestamp.
     Commands = 2,
     /// The high-water file: [`super::v1::HighWater`].
     HighWater = 3,
-    /// The id of the last entry known to be committed: [`super::v1::LogId`].
+    /// The ID of the last log entry known to be committed: [`super::v1::LogId`].
     Committed = 4,
-    /// The id of the last entry deleted from the front of the log: [`super::v1::LogId`].
+    /// The ID of the last entry purged from the start of the log: [`super::v1::LogId`].
     Purged = 5,
-    /// Which store this is: [`super::v1::StoreIdentity`].
+    /// The store's ID and the server that owns it: [`super::v1::StoreIdentity`].
     StoreIdentity = 6,
     /// The first envelope of a snapshot file: [`super::v1::SnapshotHead`].
     SnapshotHead = 7,
-    /// Some of the records of a snapshot.
+    /// A batch of state records in a snapshot file.
     SnapshotRecords = 8,
     /// The last envelope of a snapshot file: [`super::v1::SnapshotEnd`].
     SnapshotEnd = 9,
-    /// The file of starts: [`super::v1::Starts`].
+    /// The incarnations file: [`super::v1::Starts`].
     Starts = 10,
-    /// A message of the consensus protocol between two servers.
+    /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.
     Forward = 65,
-    /// The leader's answer to them.
+    /// The leader's response to forwarded commands.
     Outcomes = 66,
-    /// A piece of a snapshot file on its way to another server.
+    /// A chunk of a snapshot file that is being sent to another server.
     SnapshotPiece = 67,
 }
 
-/// Why bytes are not the envelope that was expected.
+/// An error from decoding an envelope.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Fewer bytes than the header announces, or than a header has.
-    #[error("truncated: {needed} bytes are needed, {found} are there")]
+    /// The input is shorter than a header, or than the length that the header declares.
+    #[error("truncated data: expected {needed} bytes, found {found}")]
     Truncated {
-        /// The bytes that header or payload need.
+        /// Number of bytes required.
         needed: usize,
-        /// The bytes that are there.
+        /// Number of bytes available.
         found: usize,
     },
-    /// The first bytes are not an envelope's.
-    #[error("no envelope: it starts with {found:#06x}, not with {MAGIC:#06x}")]
+    /// The input does not start with the envelope's magic number.
+    #[error("invalid data format: it starts with {found:#06x} instead of the magic number {MAGIC:#06x}")]
     BadMagic {
         /// The first two bytes.
         found: u16,
     },
-    /// Header or payload are not what was written.
-    #[error("damaged: the checksum is {found:#010x}, the bytes give {computed:#010x}")]
+    /// The header or the payload is corrupt.
+    #[error("checksum mismatch: stored {found:#010x}, computed {computed:#010x}")]
     ChecksumMismatch {
         /// The checksum in the header.
         found: u32,
-        /// The checksum of the bytes.
+        /// The checksum computed from the data.
         computed: u32,
     },
-    /// A newer build wrote this.
-    #[error("written in schema {found}; this build understands up to schema {newest}: start a newer carrack")]
+    /// The data was written by a newer build.
+    #[error("the data uses schema version {found}, but this build only supports up to version {newest}: start a newer carrack")]
     UnknownSchema {
-        /// The schema in the header.
+        /// The schema version in the header.
         found: u16,
-        /// The newest schema of this build.
+        /// The newest schema version that this build supports.
         newest: u16,
     },
-    /// An envelope of something else.
-    #[error("an envelope of kind {found}, where {} was expected", carrack_authority::error_text::variant_words(.expected))]
+    /// The envelope holds a different kind of payload than the caller expected.
+    #[error("found an envelope of kind {found} where {} was expected", carrack_authority::error_text::variant_words(.expected))]
     WrongKind {
-        /// The kind's number in the header.
+        /// The kind number in the header.
         found: u8,
-        /// The kind that was expected.
         expected: Kind,
     },
-    /// Flags that no schema of this build defines.
-    #[error("unknown flags {found:#04x}")]
+    /// The header has flags that this build does not know.
+    #[error("unknown envelope flags {found:#04x}")]
     UnknownFlags {
         /// The flags in the header.
         found: u8,
     },
-    /// A length above the bound.
-    #[error("a payload of {length} bytes; the most is {PAYLOAD_BYTES_MAX}")]
+    /// The declared payload length exceeds the limit.
+    #[error("the payload length of {length} bytes exceeds the limit of {PAYLOAD_BYTES_MAX} bytes")]
     TooLong {
         /// The length in the header.
         length: usize,
     },
-    /// Bytes after the payload.
-    #[error("{bytes} bytes follow after the payload")]
+    /// The input continues after the end of the payload.
+    #[error("{bytes} unexpected bytes after the payload")]
     TrailingBytes {
-        /// How many.
         bytes: usize,
     },
-    /// The payload is not a value of the schema's type.
-    #[error("the payload is not a value of its type")]
+    /// The payload cannot be deserialized as the expected type.
+    #[error("cannot deserialize the payload")]
     Payload(#[source] bincode::Error),
 }
 
-/// Why a value cannot be written.
+/// An error from encoding a value into an envelope.
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
-    /// The value is larger than a payload may be.
-    #[error("the value is larger than {PAYLOAD_BYTES_MAX} bytes, or has no serialised form")]
+    /// The value exceeds the maximum payload size or cannot be serialized.
+    #[error("the value exceeds the limit of {PAYLOAD_BYTES_MAX} bytes or cannot be serialized")]
     Payload(#[source] bincode::Error),
 }
 
-/// Writes `value` into a new envelope.
+/// Encodes `value` into a new envelope.
 pub fn encode<T: Serialize + ?Sized>(kind: Kind, schema: Schema, value: &T) -> Result<Vec<u8>, EncodeError> {
     let mut bytes = Vec::new();
     encode_with(&mut bytes, kind, schema, value)?;
     Ok(bytes)
 }
 
-/// Appends an envelope with `value` to `bytes`; on an error they are as before.
+/// Appends an envelope that contains `value` to `bytes`. On error, `bytes` is left unchanged.
 pub fn encode_with<T: Serialize + ?Sized>(
     bytes: &mut Vec<u8>,
     kind: Kind,
@@ -187,7 +184,7 @@ pub fn encode_with<T: Serialize + ?Sized>(
         return Err(EncodeError::Payload(error));
     }
     let (header, payload) = bytes[start..].split_at_mut(HEADER_BYTES);
-    let length = u32::try_from(payload.len()).expect("the payload is below its bound, which fits");
+    let length = u32::try_from(payload.len()).expect("the payload size limit fits in a u32");
     header[0..2].copy_from_slice(&MAGIC.to_le_bytes());
     header[2..4].copy_from_slice(&schema.0.to_le_bytes());
     header[4] = kind as u8;
@@ -197,24 +194,24 @@ pub fn encode_with<T: Serialize + ?Sized>(
     Ok(())
 }
 
-/// How many bytes `value` has inside an envelope, without writing it.
+/// Returns the payload size of `value` in bytes, without encoding it.
 pub fn encoded_length<T: Serialize + ?Sized>(value: &T) -> Result<usize, EncodeError> {
     let length = options().serialized_size(value).map_err(EncodeError::Payload)?;
-    Ok(usize::try_from(length).expect("the size is below the payload's bound, which fits"))
+    Ok(usize::try_from(length).expect("the payload size limit fits in a usize"))
 }
 
-/// Reads the value of an envelope that fills `bytes`.
+/// Verifies and decodes an envelope. `bytes` must hold exactly one envelope.
 pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, DecodeError> {
     let (_, payload) = open(kind, bytes)?;
     options().deserialize(payload).map_err(DecodeError::Payload)
 }
 
-/// How many bytes the envelope at the start of `bytes` has, from its header; the rest may still be missing.
+/// Returns the total size of the envelope at the start of `bytes`. Only the header needs to be present.
 pub fn length(bytes: &[u8]) -> Result<usize, DecodeError> {
     Ok(HEADER_BYTES + payload_length(bytes)?)
 }
 
-/// Checks the envelope that fills `bytes` and returns its schema and payload, undecoded.
+/// Verifies an envelope and returns its schema version and raw payload. `bytes` must hold exactly one envelope.
 pub fn open(kind: Kind, bytes: &[u8]) -> Result<(Schema, &[u8]), DecodeError> {
     let length = payload_length(bytes)?;
     let (header, payload) = bytes.split_at(HEADER_BYTES);
@@ -229,7 +226,7 @@ pub fn open(kind: Kind, bytes: &[u8]) -> Result<(Schema, &[u8]), DecodeError> {
     Ok((schema, payload))
 }
 
-/// The length in the header, after the checks that make it one.
+/// Returns the payload length from the header, after checking the header size, the magic number and the size limit.
 fn payload_length(bytes: &[u8]) -> Result<usize, DecodeError> {
     if bytes.len() < HEADER_BYTES {
         return Err(DecodeError::Truncated { needed: HEADER_BYTES, found: bytes.len() });
@@ -287,7 +284,7 @@ mod tests {
         decode::<(u64, String)>(Kind::Committed, bytes).unwrap_err()
     }
 
-    /// The envelope with one header byte changed and its checksum made right again.
+    /// Returns the envelope with one header byte changed and the checksum recomputed.
     fn forged(position: usize, value: u8) -> Vec<u8> {
         let mut bytes = sample();
         bytes[position] = value;

@@ -1,5 +1,8 @@
-//! The types of schema 1. What they say is on disks: before the first change, freeze a copy of the changed type (and of the
-//! domain types inside it) here, and convert from it. The domain's types (`carrack_authority`) are schema 1's until then.
+//! The persisted types of schema version 1. Until they change, the domain types in `carrack_authority` are also part of
+//! schema 1.
+//!
+//! Existing data directories depend on this encoding. Before you change one of these types, freeze a copy of it here,
+//! including the domain types that it contains, and convert from that copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,123 +10,121 @@ use bytes::Bytes;
 use carrack_authority::id::StoreId;
 use serde::{Deserialize, Serialize};
 
-/// Who led when an entry was appended, and where it stands in the log.
+/// The ID of a Raft log entry: the leader that appended it and its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogId {
     /// The leader's term.
     pub term: u64,
-    /// The leader.
+    /// The leader's node ID.
     pub leader: u64,
-    /// The place in the log.
     pub index: u64,
 }
 
-/// A server's vote.
+/// A server's Raft vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// The term that was voted in.
     pub term: u64,
-    /// The candidate.
+    /// The candidate's node ID.
     pub candidate: u64,
-    /// Whether a quorum granted it, so that the candidate leads.
+    /// Whether a quorum has granted the vote, which makes the candidate the leader.
     pub is_committed: bool,
 }
 
-/// The members of the cluster: one set of voters, or two in a joint configuration.
+/// The Raft membership: one set of voters, or two during joint consensus.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The sets of voters.
     pub voters: Vec<BTreeSet<u64>>,
-    /// Every member, learners too, with its address.
+    /// The address of every member, including learners, by node ID.
     pub members: BTreeMap<u64, String>,
 }
 
-/// What an entry does.
+/// The content of a Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
-    /// Nothing: a new leader's first entry.
+    /// A no-op, which a new leader appends as its first entry.
     Blank,
     /// An envelope of kind `Commands`.
     Commands(Bytes),
-    /// Other members from here on.
+    /// A membership change.
     Membership(Membership),
 }
 
-/// One entry of the log.
+/// A Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
-    /// Its id.
     pub id: LogId,
-    /// What it does.
     pub payload: Payload,
 }
 
-/// The high-water file: what a store must at least hold to be the one that voted and acknowledged.
+/// The content of the high-water file: the server's last vote, and how far its log is known to have been durable. A log
+/// that ends earlier has lost acknowledged entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HighWater {
     /// The store that the file belongs to.
     pub store: StoreId,
-    /// The last vote.
+    /// The server's last Raft vote.
     pub vote: Option<Vote>,
-    /// The last index that was durable when the file was written.
+    /// The last log index that was durable when the file was written.
     pub last_index: Option<u64>,
 }
 
-/// One start of a server. A copy of its data directory has another one than the server had after the copy was made.
+/// An incarnation of a server, which identifies one run of its process. A server restored from a backup has a different
+/// incarnation than the original reached after the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerStart {
-    /// The first one is 1. One that no other server has heard of gives its number to the next.
+    /// Sequence number, starting at 1. It is incremented on restart only if another server has recorded this
+    /// incarnation.
     pub number: u64,
-    /// Drawn at the start.
+    /// Random ID, generated when the incarnation begins.
     pub id: u64,
 }
 
-/// What a server knows of another one.
+/// The latest known incarnation and log position of another server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownStart {
-    /// Its last start.
+    /// The server's latest known incarnation.
     pub start: ServerStart,
-    /// A committed entry that was durable there, with all before it.
+    /// A committed index up to which that server's log is known to have been durable.
     pub has: u64,
 }
 
-/// The file of starts.
+/// The content of the incarnations file (`starts`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starts {
-    /// This server's last start.
+    /// This server's latest incarnation.
     pub own: ServerStart,
-    /// Whether another server has heard of it.
+    /// Whether another server has recorded the incarnation `own`.
     pub is_told: bool,
-    /// Why this server takes no part; it stays so until it has joined anew.
+    /// The reason why this server is excluded from the cluster, if it is. The exclusion lasts until the server rejoins.
     pub refusal: Option<String>,
-    /// The other servers, by their ids.
+    /// The known incarnations of the other servers, by node ID.
     pub others: BTreeMap<u64, KnownStart>,
 }
 
-/// Which store this is.
+/// The identity of a Raft log store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreIdentity {
-    /// Drawn when the store was made.
+    /// Random ID, generated when the store was created.
     pub store: StoreId,
-    /// The server that it belongs to.
+    /// Node ID of the server that owns the store.
     pub node: u64,
 }
 
 /// The first envelope of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHead {
-    /// The last entry that the snapshot includes.
+    /// The last log entry that the snapshot includes.
     pub last: Option<LogId>,
-    /// The entry that set the membership.
+    /// The log entry that set `membership`.
     pub membership_at: Option<LogId>,
-    /// The members at that point.
+    /// The Raft membership as of the snapshot.
     pub membership: Membership,
 }
 
 /// The last envelope of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotEnd {
-    /// How many records the file has.
+    /// Number of records in the file.
     pub records: u64,
     /// CRC-32C of all bytes before this envelope.
     pub checksum: u32,

@@ -1,4 +1,4 @@
-//! Tokens, policies and roles, as one datacenter tells them to another.
+//! Protobuf conversions for the ACL tokens, policies and roles that are replicated between datacenters.
 
 use std::sync::Arc;
 
@@ -89,9 +89,9 @@ pub(in crate::convert) fn rule_from_wire(rule: wan::Rule) -> Result<Rule, BadMes
             Some(wan::rule::Scope::Within(within)) => {
                 Scope::In { namespaces: names_from_rule(within.namespaces)?, names: names_from_rule(within.names)? }
             }
-            None => return Err(bad("rule", "it has no scope")),
+            None => return Err(bad("rule", "the scope is missing")),
         },
-        access: access.ok_or_else(|| bad("rule", format!("unknown access `{}`", rule.access.escape_debug())))?,
+        access: access.ok_or_else(|| bad("rule", format!("unknown access level `{}`", rule.access.escape_debug())))?,
     })
 }
 
@@ -107,7 +107,7 @@ fn names_from_rule(names: Option<wan::Names>) -> Result<Names, BadMessage> {
     match names.and_then(|names| names.names) {
         Some(wan::names::Names::Exact(name)) => Ok(Names::Exact(name)),
         Some(wan::names::Names::Prefix(prefix)) => Ok(Names::Prefix(prefix)),
-        None => Err(bad("rule", "it does not say which names of a namespace it is about")),
+        None => Err(bad("rule", "the namespace scope lacks an exact name or a prefix to match")),
     }
 }
 

@@ -1,4 +1,5 @@
-//! One digest of what another datacenter has of a table of the primary, over what it is told: the same there and in the primary.
+//! Digests of the tables that a secondary datacenter replicates from the primary. They are computed over the wire form
+//! of the records, so both datacenters get the same digest when replication has caught up.
 
 use carrack_authority::{
     State,
@@ -18,8 +19,11 @@ use super::{
 };
 use crate::stored::Sum;
 
-/// The digest for a datacenter that reads this level and has followed the table to its end. `None`: the table has none, because its records
-/// end by each datacenter's own time, or stand there in another phase.
+/// Returns the digest of the non-expiring records that a fully caught-up datacenter at feature level `reads` has in
+/// `table`.
+///
+/// Returns `None` if the table cannot be compared this way: its records expire by each datacenter's own cluster time,
+/// or can be in a different phase in each datacenter.
 pub fn followed_digest(state: &State, table: Table, reads: FeatureLevel) -> Option<Digest> {
     let mut sum = Sum::default();
     match table {
@@ -45,8 +49,10 @@ pub fn followed_digest(state: &State, table: Table, reads: FeatureLevel) -> Opti
     Some(sum.digest())
 }
 
-/// The digest of the records that [`followed_digest`] leaves out, as far as they end after a time. `None`: the table has no such records, or
-/// each stream sends it whole.
+/// Returns the digest of the expiring records, which [`followed_digest`] omits. Only records that expire later than
+/// `after` are included.
+///
+/// Returns `None` if the table has no expiring records, or if every replication stream sends the table in full.
 pub fn ending_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {
     let mut sum = Sum::default();
     match table {

@@ -1,4 +1,5 @@
-//! Intentions as datacenters send them to each other. What one must be, the state checks; regular expressions are taken as text.
+//! Protobuf conversions for the intentions that are replicated between datacenters. The state machine validates the
+//! intentions. Regular expressions are passed on as text and are not compiled here.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Resu
             Effect::Permissions(permissions.collect::<Result<_, _>>()?)
         }
         (action, true) => Effect::Action(action_from_wire(action)?),
-        (_, false) => return Err(bad("intention", "it has an action and permissions")),
+        (_, false) => return Err(bad("intention", "it has both an action and permissions")),
     };
     let legacy_id = match intention.legacy_id.is_empty() {
         true => None,
@@ -97,7 +98,7 @@ fn permission_from_wire(permission: wan::Permission) -> Result<Permission, BadMe
         Some(wan::permission::Path::PathRegex(text)) => PathTest::Regex(Pattern::new(&text)),
     };
     let method = |name: &String| {
-        Method::of(name).ok_or_else(|| bad("permission", format!("unknown method `{}`", name.escape_debug())))
+        Method::of(name).ok_or_else(|| bad("permission", format!("unknown HTTP method `{}`", name.escape_debug())))
     };
     Ok(Permission {
         action: action_from_wire(&permission.action)?,
@@ -133,7 +134,7 @@ fn header_from_wire(test: wan::HeaderTest) -> Result<HeaderTest, BadMessage> {
         Some(wan::header_test::Value::Suffix(text)) => ValueTest::Suffix(text),
         Some(wan::header_test::Value::Contains(text)) => ValueTest::Contains(text),
         Some(wan::header_test::Value::Regex(text)) => ValueTest::Regex(Pattern::new(&text)),
-        None => return Err(bad("permission", "a header has no value")),
+        None => return Err(bad("permission", "a header condition has no value to match")),
     };
     Ok(HeaderTest { name: test.name, value, is_inverted: test.is_inverted, ignores_case: test.ignores_case })
 }

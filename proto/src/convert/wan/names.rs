@@ -1,4 +1,4 @@
-//! The DNS names of services between datacenters.
+//! Protobuf conversions for the DNS names of services, which are replicated between datacenters.
 
 use carrack_authority::{id::Revision, service_names::ServiceNames, time::Timestamp, x509::dns_name::DnsName};
 
@@ -19,7 +19,7 @@ pub(super) fn service_names_to_wire(record: &ServiceNames) -> wan::ServiceNames 
 pub(super) fn service_names_from_wire(record: &wan::ServiceNames) -> Result<ServiceNames, BadMessage> {
     let name = |text: &String| text.parse::<DnsName>().map_err(|error| bad("DNS name", error));
     Ok(ServiceNames {
-        service: service_from_wire("service with DNS names", &record.service)?,
+        service: service_from_wire("service name in a DNS name record", &record.service)?,
         names: record.names.iter().map(name).collect::<Result<_, _>>()?,
         released: record
             .released

@@ -1,4 +1,4 @@
-//! What datacenters say to each other of the roots.
+//! Protobuf conversions for tainted roots and for the root rotation progress that datacenters report.
 
 use bytes::Bytes;
 use carrack_authority::{
@@ -21,7 +21,7 @@ pub(super) fn tainted_from_wire(tainted: &wan::TaintedRoot) -> Result<TaintedRoo
     Ok(TaintedRoot { root, reason: tainted.reason.clone(), tainted_at, is_compromised: tainted.is_compromised })
 }
 
-/// A datacenter's word on where it is, as it is sent.
+/// Converts a datacenter's report of its root rotation progress to its protobuf form.
 pub fn standing_to_wire(standing: &Standing) -> wan::StandRequest {
     let roots = standing.roots.iter().map(|root| wan::RootStanding {
         root: Bytes::copy_from_slice(&root.root.0),
@@ -40,10 +40,10 @@ pub fn standing_to_wire(standing: &Standing) -> wan::StandRequest {
     }
 }
 
-/// A datacenter's word on where it is.
+/// Parses a datacenter's report of its root rotation progress.
 pub fn standing_from_wire(request: wan::StandRequest) -> Result<Standing, BadMessage> {
     if request.roots.len() > ROOTS_MAX {
-        return Err(bad("standing", format!("{} roots, at most {ROOTS_MAX} are in a bundle", request.roots.len())));
+        return Err(bad("standing", format!("it lists {} roots, but a trust bundle has at most {ROOTS_MAX}", request.roots.len())));
     }
     let roots = request.roots.into_iter().map(|root| {
         Ok(RootStanding {

@@ -1,4 +1,5 @@
-//! Keys of JWT-SVIDs and bundles of other trust domains between datacenters.
+//! Protobuf conversions for the JWT-SVID signing keys and federated trust bundles that are replicated between
+//! datacenters.
 
 use carrack_authority::{
     id::{NodeId, Revision},
