@@ -1,4 +1,4 @@
-//! What the servers of a datacenter tell each other of the agents that follow them.
+//! Lets the servers of a datacenter exchange their lists of connected agents, to detect cloned agents.
 
 use std::sync::Arc;
 
@@ -7,20 +7,23 @@ use futures::future::join_all;
 
 use crate::replica::Replica;
 
-/// Knows the agents that follow this server.
+/// The registry of the agents that are connected to this server.
 pub trait AgentRegistry: Send + Sync {
-    /// Hears which agents follow another server; answers which of them follow this one too, by another process.
+    /// Receives the list of agents connected to another server. Returns those that are also connected to this server
+    /// from a different process.
     fn meet(&self, told: AgentsHere) -> AgentsHere;
 }
 
 impl Replica {
-    /// Says who answers the other servers about agents: once, before this server is reached.
+    /// Sets the registry that handles other servers' requests about agents. Call it once, before this server accepts
+    /// connections.
     pub fn know_agents(&self, registry: Arc<dyn AgentRegistry>) {
-        // A second one would be a mistake of this program's, and the first one still answers.
+        // A second call would be a bug. It is ignored, and the first registry stays in use.
         drop(self.core.agents.set(registry));
     }
 
-    /// Tells all other servers of agents that follow this one; the answers of those that are there.
+    /// Sends the list of agents connected to this server to all other servers. Returns the responses of the reachable
+    /// ones.
     pub async fn tell_of_agents(&self, here: &AgentsHere) -> Vec<AgentsHere> {
         let membership = self.subscribe().borrow().membership.clone();
         let others = membership.addresses.iter().filter(|(node, _)| **node != self.node());

@@ -1,4 +1,5 @@
-//! The state as readers see it: one consistent version at a time, published after each group of entries, and who waits for the next.
+//! Publishes the applied state to readers. A new, consistent version is published after each batch of log entries, and
+//! readers can wait for a later version.
 
 use std::sync::Arc;
 
@@ -14,27 +15,27 @@ use crate::{
     watch::{TooManyWatchers, Watchers},
 };
 
-/// One version of the state. Nothing changes it; clones of it are cheap.
+/// An immutable version of the replicated state. The state is cheap to clone.
 #[derive(Debug)]
 pub struct AppliedState {
-    /// The last entry in it.
+    /// Index of the last applied log entry.
     pub index: u64,
-    /// The term of that entry.
+    /// Term of the last applied log entry.
     pub term: u64,
-    /// The state.
     pub state: State,
-    /// When it became visible here.
+    /// When this version was published on this server.
     pub published_at: Instant,
 }
 
 impl AppliedState {
-    /// The log's time now: the last stamp and the monotonic time since.
+    /// Returns the current cluster time: the time of the last applied entry plus the monotonic time since it was
+    /// published.
     pub fn log_time(&self) -> Timestamp {
         self.state.now().plus(self.published_at.elapsed())
     }
 }
 
-/// The place where the state machine puts versions and readers take them.
+/// Holds the latest applied state. The state machine publishes new versions, and readers load or wait for them.
 pub(crate) struct Published {
     current: ArcSwap<AppliedState>,
     index: watch::Sender<u64>,
@@ -54,7 +55,7 @@ impl Published {
         self.current.load_full()
     }
 
-    /// Makes a version visible; `touched` wakes its readers, `None` wakes all.
+    /// Publishes a new version of the state and wakes the watchers of the keys in `touched`. `None` wakes all watchers.
     pub(crate) fn publish(
         &self,
         index: u64,
@@ -71,19 +72,21 @@ impl Published {
         self.changing.tell(touched);
     }
 
-    /// Tells what changes from now on.
+    /// Subscribes to future state changes.
     pub(crate) fn changes(&self) -> Changes {
         self.changing.follow()
     }
 
-    /// The first version seen that includes entry `index`; `None` at the deadline.
+    /// Waits until log entry `index` is applied and returns the current state. Returns `None` if the deadline passes
+    /// first.
     pub(crate) async fn wait_index(&self, index: u64, deadline: Instant) -> Option<Arc<AppliedState>> {
         let mut applied = self.index.subscribe();
         let reached = timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await;
         reached.is_ok().then(|| self.current())
     }
 
-    /// The first version seen in which `key` changed after `after`, or the one at the deadline.
+    /// Waits until `key` has been modified at a revision later than `after`, or until the deadline. Returns the current
+    /// state in both cases.
     pub(crate) async fn wait_key(
         &self,
         key: WatchKey,
@@ -91,7 +94,7 @@ impl Published {
         deadline: Instant,
     ) -> Result<Arc<AppliedState>, TooManyWatchers> {
         loop {
-            // Registered before it is looked at: a change in between wakes it.
+            // Register before checking the state, so that a change in between is not missed.
             let watch = self.watchers.register(key)?;
             let current = self.current();
             if current.state.modified(&key) > after || timeout_at(deadline, watch.woken()).await.is_err() {
@@ -100,7 +103,7 @@ impl Published {
         }
     }
 
-    /// How many readers wait for a key.
+    /// Returns the number of readers that are waiting for a key to change.
     pub(crate) fn watchers(&self) -> usize {
         self.watchers.count()
     }

@@ -1,26 +1,28 @@
-//! What changed in the state, told to whoever follows many keys of it at once: for each group of entries the keys that it touched.
+//! A change feed for subscribers that watch many keys of the state at once. Each event lists the keys that one batch of
+//! log entries modified.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::outcome::WatchKey;
 use tokio::sync::broadcast;
 
-/// The most groups of entries that wait for a follower. One that is slower looks at everything, which costs it less than so many looks.
+/// Maximum number of events queued for a subscriber. A subscriber that lags further gets `Changed::Everything` and
+/// rescans the state, which is cheaper than processing that many events.
 const GROUPS_MAX: usize = 256;
 
-/// What changed.
+/// An event in the state's change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// What these keys stand for.
+    /// The data behind these watch keys has changed.
     Keys(Arc<BTreeSet<WatchKey>>),
-    /// Anything.
+    /// Any part of the state may have changed.
     Everything,
 }
 
-/// The place from which followers are told.
+/// The sending side of the state's change feed.
 pub(crate) struct Changing(broadcast::Sender<Changed>);
 
-/// The changes since it was made, in their order.
+/// A subscription to the state's change feed. It yields the changes since it was created, in order.
 pub struct Changes(broadcast::Receiver<Changed>);
 
 impl Changing {
@@ -28,13 +30,13 @@ impl Changing {
         Self(broadcast::Sender::new(GROUPS_MAX))
     }
 
-    /// Tells what a version that is visible now has touched; `None`: everything.
+    /// Notifies subscribers of the keys that a newly published state version modified. `None` means all keys.
     pub(crate) fn tell(&self, touched: Option<&BTreeSet<WatchKey>>) {
         if self.0.receiver_count() == 0 || touched.is_some_and(BTreeSet::is_empty) {
             return;
         }
         let changed = touched.map_or(Changed::Everything, |touched| Changed::Keys(Arc::new(touched.clone())));
-        // An error means that the last follower has just gone.
+        // Sending fails only if the last subscriber was just dropped.
         drop(self.0.send(changed));
     }
 
@@ -44,7 +46,8 @@ impl Changing {
 }
 
 impl Changes {
-    /// The next change; it is visible in the state already. `None`: the replica is gone.
+    /// Waits for the next change, which is already visible in the published state. Returns `None` once the replica has
+    /// been dropped.
     pub async fn next(&mut self) -> Option<Changed> {
         match self.0.recv().await {
             Ok(changed) => Some(changed),

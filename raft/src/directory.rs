@@ -1,4 +1,5 @@
-//! The files port on a directory of a real disk: written beside their target, synced, renamed, the directory synced.
+//! Implements the `Files` trait on a real directory. Files are replaced atomically: write a temporary file, fsync it,
+//! rename it, then fsync the directory.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -10,10 +11,10 @@ use std::{
 
 use crate::ports::{Files, NewFile};
 
-/// The ending of files that have no name yet. What has it at start was never finished.
+/// Suffix of temporary files. A file with this suffix at startup is left over from an interrupted write.
 const UNFINISHED: &str = ".unfinished";
 
-/// Tells unfinished files of one name apart.
+/// Counter that keeps the names of temporary files unique.
 static UNFINISHED_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// A directory whose files only their owner may read.
@@ -23,7 +24,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Opens the directory, makes it (0700) if it is missing, and deletes what was never finished.
+    /// Opens the directory, creating it with mode 0700 if needed, and deletes leftover temporary files.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<Self> {
         let path = path.into();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
@@ -36,7 +37,6 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -129,7 +129,7 @@ impl Drop for Unfinished {
         if !self.is_committed
             && let Err(error) = fs::remove_file(&self.unfinished)
         {
-            tracing::warn!(file = %self.unfinished.display(), %error, "an unfinished file stays until the next start");
+            tracing::warn!(file = %self.unfinished.display(), %error, "cannot delete a temporary file; it will be deleted at the next startup");
         }
     }
 }

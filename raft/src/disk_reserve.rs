@@ -1,5 +1,7 @@
-//! Which servers have too little free space for new records. A majority without space would end the datacenter, so new records are
-//! refused before: what a datacenter lives on, and what makes room, is written as long as there is any.
+//! Tracks which servers have less free disk space than their disk reserve.
+//!
+//! Full disks on a majority of the servers would take the datacenter down, so commands that add records are rejected
+//! before that happens. Commands that keep the datacenter running or that free space are still accepted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,28 +10,29 @@ use std::{
 
 use carrack_authority::id::NodeId;
 
-/// What each server lacks, as it said last. One that has ended meanwhile lacks it still.
+/// The disk space shortage that each server last reported. A report stays in effect while its server is down.
 #[derive(Default)]
 pub(crate) struct Room(Mutex<BTreeMap<NodeId, String>>);
 
 impl Room {
-    /// Takes over what a server says that it lacks; empty: nothing. Whether that is a change.
+    /// Records a server's description of its disk space shortage. An empty string means no shortage. Returns `true` if
+    /// a shortage began or ended.
     pub(crate) fn hear(&self, node: NodeId, lack: String) -> bool {
         let mut lacking = self.lock();
         if lack.is_empty() { lacking.remove(&node).is_some() } else { lacking.insert(node, lack).is_none() }
     }
 
-    /// What this server lacks.
+    /// Returns the disk space shortage that `node` reported, if any.
     pub(crate) fn of(&self, node: NodeId) -> Option<String> {
         self.lock().get(&node).cloned()
     }
 
-    /// Each server that lacks space, and what it says.
+    /// Returns every server that is short of disk space, with the description it reported.
     pub(crate) fn lacking(&self) -> BTreeMap<NodeId, String> {
         self.lock().clone()
     }
 
-    /// Why nobody takes new records; `None`: those with space are a majority of the voters.
+    /// Returns the reason why new records are rejected, or `None` if a majority of the voters has enough disk space.
     pub(crate) fn refusal(&self, voters: &BTreeSet<NodeId>, name: impl Fn(NodeId) -> String) -> Option<String> {
         let lacking = self.lock();
         let lacks: Vec<String> = lacking
@@ -40,20 +43,19 @@ impl Room {
         let needed = voters.len() / 2 + 1;
         (!lacks.is_empty() && voters.len() - lacks.len() < needed).then(|| {
             format!(
-                "no new records are taken, because the disks of the servers are nearly full: {}; free space there, or give the file system \
-                 more",
+                "new records are rejected because the servers' disks are nearly full: {}; free up disk space or enlarge the file system",
                 lacks.join("; ")
             )
         })
     }
 
-    /// Forgets servers that are no members.
+    /// Drops the reports of servers that are no longer members.
     pub(crate) fn keep(&self, is_member: impl Fn(NodeId) -> bool) {
         self.lock().retain(|node, _| is_member(*node));
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        // Each change is one operation on the map.
+        // Lock poisoning is harmless: each update is a single map operation.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

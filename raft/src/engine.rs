@@ -1,5 +1,5 @@
-//! The port of the log's storage. It moves bytes with an index; what they mean is not its business. Writes are in memory or in
-//! the operating system until `sync` returns; each is checksummed together with its place.
+//! The storage engine interface for the Raft log. An engine stores opaque bytes by log index. Writes are not durable
+//! until `sync` returns. Each value is checksummed together with its key.
 
 #[cfg(test)]
 pub(crate) mod memory;
@@ -9,19 +9,19 @@ use futures::future::BoxFuture;
 
 pub use self::sled::SledEngine;
 
-/// The records beside the log.
+/// The metadata records that are stored alongside the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Slot {
-    /// Which store this is.
+    /// The store's ID and the server that owns it.
     Identity,
-    /// The last entry known to be committed.
+    /// The ID of the last entry known to be committed.
     Committed,
-    /// The last entry deleted from the front of the log.
+    /// The ID of the last entry purged from the start of the log.
     Purged,
 }
 
 impl Slot {
-    /// The slot's key.
+    /// Returns the slot's storage key.
     pub fn name(self) -> &'static str {
         match self {
             Self::Identity => "identity",
@@ -31,85 +31,79 @@ impl Slot {
     }
 }
 
-/// An index with the bytes stored at it.
+/// A log index and the encoded entry at that index.
 pub type Indexed = (u64, Vec<u8>);
 
-/// A place for the log on one disk. There is one caller, and it never calls again after an error of a write.
+/// Storage for the Raft log on one disk. It has a single caller, which stops using it after a write error.
 pub trait Engine: Send + 'static {
-    /// Writes entries with consecutive indexes after the last one.
+    /// Appends entries, whose indexes must be consecutive and follow the last stored entry.
     fn append(&mut self, entries: &[Indexed]) -> Result<(), EngineError>;
-    /// Deletes every entry after `last`, from the end; all of them for `None`.
+    /// Deletes every entry after `last`, newest first. `None` deletes all entries.
     fn truncate_after(&mut self, last: Option<u64>) -> Result<(), EngineError>;
-    /// Deletes every entry up to `last`, after it has written `record` into the slot `Purged`.
+    /// Writes `record` to the `Purged` slot, then deletes every entry up to and including `last`.
     fn purge(&mut self, last: u64, record: &[u8]) -> Result<(), EngineError>;
-    /// Every entry after `purged`, in order, verified; deletes what a crash left half written or half deleted at both ends.
+    /// Verifies and returns every entry after `purged`, in order. Cleans up partially written or partially deleted
+    /// entries that a crash left at either end of the log.
     fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError>;
-    /// Writes a record.
+    /// Writes a metadata record.
     fn put(&mut self, slot: Slot, record: &[u8]) -> Result<(), EngineError>;
-    /// Reads a record, verified.
+    /// Reads a metadata record and verifies its checksum.
     fn get(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError>;
-    /// Makes everything written before durable.
+    /// Makes all previous writes durable.
     fn sync(&mut self) -> BoxFuture<'_, Result<(), EngineError>>;
-    /// How many bytes the store takes.
+    /// Returns the store's size on disk in bytes.
     fn size_on_disk(&self) -> Result<u64, EngineError>;
-    /// Why something that was synced may be gone when the machine loses power, and what to do; `None`: nothing is.
+    /// Returns a warning with advice if synced data could be lost on power failure, or `None` if the storage is safe.
     fn weakness(&self) -> Option<String> {
         None
     }
 }
 
-/// Why the store cannot be used.
+/// An error from the Raft log's storage engine.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The database does not open.
-    #[error("the database in {path} does not open: {reason}")]
+    /// The database cannot be opened.
+    #[error("cannot open the database in {path}: {reason}")]
     Open {
-        /// Where it is.
         path: String,
-        /// What the database says.
         reason: String,
     },
-    /// The files of the database are not what it wrote.
+    /// The database files are corrupt.
     #[error("the database in {path} is damaged: {reason}")]
     Unreadable {
-        /// Where it is.
         path: String,
-        /// What the database says.
         reason: String,
     },
-    /// A read or a write fails.
-    #[error("the database fails to {operation}")]
+    /// A database read or write failed.
+    #[error("the database failed to {operation}")]
     Database {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         operation: &'static str,
-        /// What the database says.
         source: ::sled::Error,
     },
-    /// An engine without a database of its own, such as the simulator's, fails to read or write.
-    #[error("the store fails to {operation}")]
+    /// A read or write failed in an engine that does not use sled, such as the simulator's.
+    #[error("the log store failed to {operation}")]
     Io {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         operation: &'static str,
-        /// What the disk says.
         source: std::io::Error,
     },
-    /// The operating system cannot make the database file durable.
-    #[error("the database file cannot be synced")]
+    /// Syncing the database file to disk failed.
+    #[error("cannot sync the database file to disk")]
     Sync(#[source] std::io::Error),
-    /// A stored value is not what was written.
-    #[error("the value of {place} is damaged: {reason}")]
+    /// A stored value is corrupt.
+    #[error("the stored data of {place} is damaged: {reason}")]
     Damaged {
-        /// Which value.
+        /// Description of the corrupt value, such as `entry 7`.
         place: String,
-        /// What is wrong with it.
         reason: String,
     },
-    /// An entry between others is missing.
-    #[error("entry {missing} is missing, though entry {found} is there")]
+    /// The log has a gap.
+    #[error("the Raft log has a gap: entry {missing} is missing, but entry {found} exists")]
     Hole {
-        /// The missing one.
+        /// Index of the first missing entry.
         missing: u64,
-        /// The next one that is there.
+        /// Index of the next entry that exists.
         found: u64,
     },
 }

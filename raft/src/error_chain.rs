@@ -1,4 +1,4 @@
-//! An error as text for logs, status and answers, wherever there is room for one line.
+//! Formats an error and its sources as a single line for logs, status output and API responses.
 
 use std::{error::Error, io};
 
@@ -6,14 +6,16 @@ use carrack_authority::{error_text::variant_words, time::Timestamp};
 use rustls::{AlertDescription, CertificateError};
 use tonic::Status;
 
-/// An error with everything that it was caused by, on one line. A cause that the error has said already is not repeated.
+/// Formats an error and all of its sources on one line. A source that the outer error's text already ends with is not
+/// repeated.
 ///
-/// Only the causes can be inspected by type. Use [`describe`] if the error itself may come from tonic or rustls.
+/// Only the sources can be downcast to get a readable message. Use [`describe`] if the error itself may come from tonic
+/// or rustls.
 pub fn chain_of(error: &dyn Error) -> String {
     with_causes(error.to_string(), error.source())
 }
 
-/// Like [`chain_of`], and also translates the error itself.
+/// Like [`chain_of`], but also makes the outermost error readable if it comes from tonic or rustls.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
     with_causes(message_of(error), error.source())
 }
@@ -33,7 +35,8 @@ fn with_causes(mut text: String, source: Option<&(dyn Error + 'static)>) -> Stri
     text
 }
 
-/// The message of one error without its causes. The `Display` of tonic and rustls errors contains `Debug` output.
+/// Returns the message of one error without its sources. Errors from tonic and rustls get a readable message, because
+/// their `Display` contains `Debug` output.
 pub fn message_of(error: &(dyn Error + 'static)) -> String {
     if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         return message_of(inner);
@@ -46,7 +49,7 @@ pub fn message_of(error: &(dyn Error + 'static)) -> String {
     error.downcast_ref().map_or_else(|| error.to_string(), tls_message)
 }
 
-/// The first error of type `E` among `error` and its causes.
+/// Returns the first error of type `E` among `error` and its sources.
 pub fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
     let next = |&error: &&'a (dyn Error + 'static)| match error.downcast_ref::<io::Error>() {
         // `io::Error::source` skips the error that it wraps.
@@ -61,7 +64,8 @@ fn tls_message(error: &rustls::Error) -> String {
     match error {
         Tls::Other(other) | Tls::InvalidCertificate(CertificateError::Other(other)) => {
             let text = other.0.to_string();
-            // webpki's errors print their variant name; those of our verifiers are sentences.
+            // webpki errors display only their variant name, whereas the errors of carrack's verifiers are full
+            // sentences.
             if text == format!("{:?}", other.0) { invalid(&variant_words(&other.0)) } else { text }
         }
         Tls::InvalidCertificate(error) => invalid(&certificate_message(error)),
@@ -89,7 +93,7 @@ fn certificate_message(error: &CertificateError) -> String {
             format!("it expired at {}, and this host's clock shows {}", at(not_after), at(time))
         }
         CertificateError::NotValidYetContext { time, not_before } => {
-            format!("it is not valid yet: it starts at {}, and this host's clock shows {}", at(not_before), at(time))
+            format!("it is not valid yet: it is valid from {}, and this host's clock shows {}", at(not_before), at(time))
         }
         CertificateError::NotValidForNameContext { expected, .. } => {
             format!("it is not valid for the name {}", expected.to_str())
@@ -102,7 +106,7 @@ fn alert_message(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::UnknownCA => "the peer does not trust the CA of this host's certificate".into(),
         AlertDescription::CertificateExpired => {
-            "this host's certificate has expired by the peer's clock; compare the clocks of both hosts".into()
+            "this host's certificate has expired according to the peer's clock; compare the clocks of both hosts".into()
         }
         AlertDescription::CertificateRequired => "the peer requires a client certificate".into(),
         AlertDescription::CertificateUnknown | AlertDescription::BadCertificate => {

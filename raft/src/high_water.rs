@@ -1,5 +1,7 @@
-//! The high-water file: the vote, and the last index that was durable when it was written. sled drops a damaged tail silently;
-//! a store that holds less than this file says has forgotten what it acknowledged, and must not start under its old id.
+//! The high-water file, which stores the Raft vote and the last log index known to be durable.
+//!
+//! sled silently drops a corrupt tail of its database. A log that ends before the high-water index has lost
+//! acknowledged entries, so the server must not start under its old node ID.
 
 use std::sync::Arc;
 
@@ -12,12 +14,12 @@ use tokio::time::{Duration, Instant};
 
 use crate::ports::Files;
 
-/// The file's name.
 const NAME: &str = "high-water";
-/// How old the file's index may be: what a damaged tail can hide is at most what was written in this time.
+/// Maximum age of the index in the high-water file. Only the loss of entries written within this period can go
+/// undetected.
 pub(crate) const INDEX_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The file and what stands in it.
+/// The high-water file and a cached copy of its content.
 pub(crate) struct HighWaterFile {
     files: Arc<dyn Files>,
     written: HighWater,
@@ -26,7 +28,7 @@ pub(crate) struct HighWaterFile {
 }
 
 impl HighWaterFile {
-    /// Reads the file, or `None` if there is none.
+    /// Reads the high-water file. Returns `None` if it does not exist.
     pub(crate) fn read(files: &Arc<dyn Files>, node: NodeId) -> Result<Option<HighWater>, HighWaterError> {
         let Some(bytes) = files.read(NAME).map_err(HighWaterError::Read)? else { return Ok(None) };
         stored::decode(Kind::HighWater, &bytes).map(Some).map_err(|source| match source {
@@ -35,30 +37,31 @@ impl HighWaterFile {
         })
     }
 
-    /// The file with this content; writes nothing.
+    /// Creates a handle for a file that holds `content`. Does not write to disk.
     pub(crate) fn new(files: Arc<dyn Files>, content: HighWater) -> Self {
         let last_index = content.last_index;
         Self { files, written: content, written_at: Instant::now(), last_index }
     }
 
-    /// Writes the vote, durably.
+    /// Writes the Raft vote durably.
     pub(crate) fn save_vote(&mut self, vote: Vote) -> Result<(), HighWaterError> {
         self.write(HighWater { vote: Some(vote), last_index: self.last_index, ..self.written.clone() })
     }
 
-    /// Writes the index that the log will end at, before it is cut.
+    /// Lowers the high-water index to `last_index` and writes the file. Call it before truncating the log.
     pub(crate) fn lower(&mut self, last_index: Option<u64>) -> Result<(), HighWaterError> {
         self.last_index = last_index;
         self.save()
     }
 
-    /// Notes that everything up to `last_index` is durable; writes it if the file is old.
+    /// Records that the log is durable up to `last_index`. Writes the file only if the last write is at least
+    /// `INDEX_AGE_MAX` old.
     pub(crate) fn raise(&mut self, last_index: Option<u64>) -> Result<(), HighWaterError> {
         self.last_index = self.last_index.max(last_index);
         if self.written_at.elapsed() >= INDEX_AGE_MAX { self.save() } else { Ok(()) }
     }
 
-    /// Writes the file if it is behind.
+    /// Writes the file if the index has changed since the last write.
     pub(crate) fn save(&mut self) -> Result<(), HighWaterError> {
         if self.last_index == self.written.last_index {
             return Ok(());
@@ -66,8 +69,8 @@ impl HighWaterFile {
         self.write(HighWater { last_index: self.last_index, ..self.written.clone() })
     }
 
-    /// Notes that everything up to `last_index` is durable, and writes the file, whatever is in it. With it every name in its
-    /// directory is durable.
+    /// Records that the log is durable up to `last_index` and writes the file unconditionally. The write also syncs the
+    /// directory, which makes all of its entries durable.
     pub(crate) fn rewrite(&mut self, last_index: Option<u64>) -> Result<(), HighWaterError> {
         self.last_index = self.last_index.max(last_index);
         self.write(HighWater { last_index: self.last_index, ..self.written.clone() })
@@ -82,7 +85,8 @@ impl HighWaterFile {
     }
 }
 
-/// Whether a store that ends at `last_index` can be the one that wrote the file.
+/// Checks that the high-water file belongs to `store`, and that a log ending at `last_index` has lost no durable
+/// entries.
 pub(crate) fn check(
     file: &HighWater,
     node: NodeId,
@@ -99,7 +103,7 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// What an operator does with a server that has forgotten something.
+/// Returns the operator instructions for replacing a server that has lost acknowledged data.
 pub fn rejoin(node: NodeId) -> String {
     format!(
         "it must not start again as server {node}, let it rejoin under a new node id. \
@@ -109,73 +113,63 @@ pub fn rejoin(node: NodeId) -> String {
     )
 }
 
-/// Why the high-water file and the store do not go together.
+/// An error from accessing the high-water file or from checking the log against it.
 #[derive(Debug, thiserror::Error)]
 pub enum HighWaterError {
-    /// The file cannot be read.
     #[error("the high-water file cannot be read")]
     Read(#[source] std::io::Error),
-    /// The file cannot be written.
     #[error("the high-water file cannot be written")]
     Write(#[source] std::io::Error),
-    /// The file's content has no stored form.
     #[error("the high-water file cannot be encoded")]
     Encode(#[source] stored::EncodeError),
-    /// The file is not what was written.
-    #[error("the high-water file is damaged, so nobody knows whether the log is whole: {}", rejoin(*node))]
+    /// The high-water file is corrupt.
+    #[error("the high-water file is damaged, so this server cannot verify that its Raft log is complete: {}", rejoin(*node))]
     Damaged {
-        /// The server.
         node: NodeId,
-        /// What is wrong.
         source: stored::DecodeError,
     },
-    /// A newer build wrote it, and reads it.
-    #[error("the high-water file is of a newer build")]
+    /// The file was written by a newer build, which can still read it.
+    #[error("the high-water file was written by a newer version of carrack")]
     Newer(#[source] stored::DecodeError),
-    /// The log's end is lost.
-    #[error("the log ends at entry {found}, but entry {expected} was durable: its end is lost: {}", rejoin(*node))]
+    /// The log has lost entries that were durable.
+    #[error("the Raft log has lost entries: it ends at entry {found}, but this server had durably stored entry {expected}: {}", rejoin(*node))]
     Behind {
-        /// The server.
         node: NodeId,
-        /// What was durable.
+        /// The last index that was known to be durable.
         expected: u64,
-        /// Where the log ends.
+        /// The last index in the log.
         found: u64,
     },
-    /// The log belongs to another store than the high-water file, or than this server.
-    #[error("the log is of store {found}, it must be of store {expected}: {}", rejoin(*node))]
+    /// The log's store ID differs from the one in the high-water file, or from the one recorded for this server.
+    #[error("this server's Raft log has store ID {found}, but should have store ID {expected}: {}", rejoin(*node))]
     OtherStore {
-        /// The server.
         node: NodeId,
-        /// The store that it must be.
         expected: StoreId,
-        /// What the log says.
+        /// The store ID in the log.
         found: StoreId,
     },
-    /// The store was made, and is not there.
-    #[error("the log of store {expected} is gone: {}", rejoin(*node))]
+    /// The store was created earlier but no longer exists.
+    #[error("this server's Raft log (store {expected}) is missing: {}", rejoin(*node))]
     LogLost {
-        /// The server.
         node: NodeId,
-        /// The store that was there.
+        /// The ID of the missing store.
         expected: StoreId,
     },
-    /// The log is there, the file is missing, and with it the vote.
-    #[error("the high-water file of store {found} is gone, and with it the last vote: {}", rejoin(*node))]
+    /// The log exists, but the high-water file, which holds the Raft vote, is missing.
+    #[error("the high-water file of store {found} is missing, so this server has lost its last Raft vote: {}", rejoin(*node))]
     FileLost {
-        /// The server.
         node: NodeId,
-        /// What the log says.
+        /// The store ID in the log.
         found: StoreId,
     },
     /// The store belongs to another server.
     #[error(
-        "this data directory belongs to server {found}, not to server {node}: start it with its own, or with an empty one"
+        "this data directory belongs to server {found}, not to server {node}: start the server with its own data directory or with an empty one"
     )]
     OtherNode {
-        /// The server that was started.
+        /// The server that is starting.
         node: NodeId,
-        /// The server that the store belongs to.
+        /// The server that owns the store.
         found: NodeId,
     },
 }

@@ -1,6 +1,8 @@
-//! Which start of each server this one knows. A copy of a data directory does not know what its server did after the copy was made: it
-//! shows a start that the others know to be over, or a log that is shorter than it was, and takes no part. Its vote and what it
-//! acknowledges would undo what it has forgotten.
+//! Tracks server incarnations to detect servers that run from a stale copy of their data directory.
+//!
+//! Such a server has lost the votes and acknowledgements that it gave after the copy was made, so counting it in a
+//! quorum could undo committed entries. It presents an outdated incarnation or a shorter log than its peers have
+//! recorded, and is then excluded from the cluster.
 
 mod announce;
 mod file;
@@ -30,33 +32,33 @@ use crate::{
     state_digests::{Differing, Digests},
 };
 
-/// Why a call of another server is not answered.
+/// The reason why the incarnation check rejected an RPC between two servers.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unmet {
-    /// This server runs from an old copy.
+    /// This server is excluded from the cluster, for example because it runs from a stale copy of its data directory.
     #[error("{0}")]
     CopyHere(String),
-    /// The caller does; this is what was known of it.
+    /// The peer runs from a stale copy of its data directory. `known` is the incarnation recorded for it.
     #[error("{text}")]
     CopyThere { text: String, known: KnownStart },
-    /// The caller's start could not be written down.
-    #[error("this server cannot write down whom it has heard of")]
+    /// The peer's incarnation could not be persisted.
+    #[error("this server cannot persist the incarnations of its peers")]
     NotNoted(#[from] StartsError),
 }
 
-/// What of other servers changes while this one runs.
+/// The mutable in-memory state of the incarnation tracker.
 struct Seen {
-    /// As it is in the file, or will be soon: `has` may be ahead.
+    /// The content of the incarnations file. The `has` indexes may be ahead of the version on disk.
     content: v1::Starts,
-    /// Whom this server refuses, and why.
+    /// The peers that this server rejects, with the reason.
     refused: BTreeMap<NodeId, String>,
-    /// Who has said that it takes no part, and why.
+    /// The peers that have reported their own exclusion or whose state differs from the majority's, with the reason.
     withdrawn: BTreeMap<NodeId, String>,
-    /// What is wrong although nobody can tell with whom.
+    /// The error message if the servers' states have diverged and no majority shows which state is correct.
     differing: Option<String>,
 }
 
-/// The starts that this server knows, its own among them.
+/// Tracks the incarnations of this server and its peers, and decides which servers are excluded from the cluster.
 pub(crate) struct Starts {
     me: NodeId,
     start: ServerStart,
@@ -68,14 +70,17 @@ pub(crate) struct Starts {
     files: Arc<dyn Files>,
     workers: Arc<dyn Workers>,
     seen: Mutex<Seen>,
-    /// The content of the file. Who holds the lock writes it.
+    /// The content last written to the incarnations file. The lock serializes writes.
     written: tokio::sync::Mutex<v1::Starts>,
-    /// Somebody is there whom this server did not know, or not at this start.
+    /// Wakes the announcement task when there is something new to send, such as a peer's new incarnation.
     is_new: Notify,
 }
 
 impl Starts {
-    /// Begins a start: with the next number, if another server has heard of the last one. `forgets_others`: every server was restored.
+    /// Loads the incarnations file. Begins a new incarnation if another server has recorded the previous one.
+    ///
+    /// Set `forgets_others` if every server was restored from a backup. It clears the peers' incarnations and this
+    /// server's exclusion.
     pub(crate) async fn open(
         (me, forgets_others): (NodeId, bool),
         (files, workers): (Arc<dyn Files>, Arc<dyn Workers>),
@@ -100,11 +105,10 @@ impl Starts {
         }
         if forgets_others {
             tracing::warn!(
-                "started with --all-restored: this server has forgotten which starts of the others it knew and whom it refused. Leave the \
-                 flag away from the next start on, or old copies are taken for what they are not"
+                "started with --all-restored: this server has discarded the recorded incarnations of the other servers and its own exclusion from the cluster, if any. Remove the flag before the next start, or servers that run from an old copy of their data directory will go undetected"
             );
         }
-        // After a snapshot was installed, the log may still end before it.
+        // After a snapshot install, the log may still end before the snapshot's index.
         let (start, began_at) = (content.own, log.durable().max(published.current().index));
         let seen =
             Seen { content: content.clone(), refused: BTreeMap::new(), withdrawn: BTreeMap::new(), differing: None };
@@ -125,70 +129,73 @@ impl Starts {
         }))
     }
 
-    /// What this server says of itself.
+    /// Returns the incarnation and log position that this server presents to its peers.
     pub(crate) fn own(&self) -> Shown {
         let has = self.log.durable().min(self.published.current().index);
         Shown { start: self.start, began_at: self.began_at, has }
     }
 
-    /// What is known of another server.
+    /// Returns the recorded incarnation of another server.
     pub(crate) fn known(&self, node: u64) -> Option<KnownStart> {
         self.seen().content.others.get(&node).copied()
     }
 
-    /// What is known of all others.
+    /// Returns the recorded incarnations of all other servers.
     fn all_known(&self) -> BTreeMap<u64, KnownStart> {
         self.seen().content.others.clone()
     }
 
-    /// Why this server takes no part; `None`: it does.
+    /// Returns the reason why this server is excluded from the cluster, or `None` if it is not.
     pub(crate) fn refusal(&self) -> Option<String> {
         self.seen().content.refusal.clone()
     }
 
-    /// This server goes on alone: nobody is left who knows better.
+    /// Clears this server's exclusion during single-server recovery, when no server with newer data remains.
     pub(crate) async fn forget_refusal(&self) -> Result<(), StartsError> {
-        // First here: a change keeps a refusal that it finds.
+        // Clear the in-memory value first, because `change` preserves an exclusion that it finds there.
         if self.seen().content.refusal.take().is_some() {
             tracing::warn!(
-                "this server goes on alone, so its refusal is void: its state is the datacenter's from now on"
+                "recovering as the only server: this server is no longer excluded from the cluster, and its state is now authoritative for the datacenter"
             );
         }
         self.change(|content| content.refusal = None).await
     }
 
-    /// Fails once this server takes no part.
+    /// Returns an error if this server is excluded from the cluster.
     pub(crate) fn check_own(&self) -> Result<(), Unmet> {
         self.refusal().map_or(Ok(()), |refusal| Err(Unmet::CopyHere(refusal)))
     }
 
-    /// Who takes no part, and why: this server refuses it, or it has said so.
+    /// Returns the excluded peers with the reason: those that this server rejects and those that reported their own
+    /// exclusion.
     pub(crate) fn refused(&self) -> BTreeMap<NodeId, String> {
         let seen = self.seen();
         seen.withdrawn.iter().chain(&seen.refused).map(|(node, why)| (*node, why.clone())).collect()
     }
 
-    /// What is wrong with the states of the servers, where no majority says which of them is right.
+    /// Returns an error message if the servers' states have diverged and no majority shows which state is correct.
     pub(crate) fn differing(&self) -> Option<String> {
         self.seen().differing.clone()
     }
 
-    /// There is something to tell the others.
+    /// Wakes the announcement task, so that it sends an update to the other servers.
     pub(crate) fn has_news(&self) {
         self.is_new.notify_one();
     }
 
-    /// Another server has acknowledged entries up to `index` to this one, which leads, at the start that it has shown there.
+    /// Records, on the leader, that incarnation `start` of `node` has acknowledged the log up to `index`.
     pub(crate) fn acknowledged(&self, node: u64, start: ServerStart, index: u64) {
-        // What is not committed may be cut off by the next leader.
+        // Count only committed entries, because the next leader may truncate the rest.
         let has = index.min(self.published.current().index);
-        // An earlier start had less, and a later one shows for itself with what it began.
+        // Update only the same incarnation. An earlier one had fewer entries, and a later one reports its own log
+        // position.
         if let Some(known) = self.seen().content.others.get_mut(&node).filter(|known| known.start == start) {
             known.has = known.has.max(has);
         }
     }
 
-    /// Looks at what another server shows, and at what it knows of this one, before its call or its answer counts. A start that is new here is durable then.
+    /// Checks a peer's incarnation (`shown`) and the peer's record of this server (`knows`). Call it before accepting a
+    /// request or a response from the peer. A new incarnation is persisted before this returns.
     pub(crate) async fn meet(
         &self,
         peer: NodeId,
@@ -199,18 +206,19 @@ impl Starts {
             self.hear(peer, known).await?;
         }
         self.check_own()?;
-        // Releases of the first feature level show nothing.
+        // Releases at feature level 1 do not send an incarnation.
         let Some(shown) = shown else { return Ok(()) };
         if self.is_known(peer, &shown)? {
             return Ok(());
         }
         self.change(|content| note(content, peer.0, &shown)).await?;
         self.is_new.notify_one();
-        // Another one may have come first under the same id.
+        // Check again: another process with the same node ID may have been recorded first.
         self.is_known(peer, &shown).map(drop)
     }
 
-    /// Takes over what `from` knows of this server: it may have forgotten its own last start.
+    /// Compares the incarnation that `from` has recorded for this server with the current one. Excludes this server if
+    /// the record shows that it has lost acknowledged data.
     pub(crate) async fn hear(&self, from: NodeId, known: KnownStart) -> Result<(), StartsError> {
         if known.start == self.start {
             return self.is_told().await;
@@ -232,7 +240,7 @@ impl Starts {
         Ok(())
     }
 
-    /// The leader has another entry in the place of one that is committed here.
+    /// Excludes this server because the leader's entry at `index` conflicts with an entry that is committed here.
     pub(crate) async fn contradict(&self, leader: NodeId, index: u64) {
         self.refuse_itself(format!(
             "this server and the leader, server {leader}, have committed different entries {index}: one of the servers went on from an old \
@@ -242,7 +250,8 @@ impl Starts {
         .await;
     }
 
-    /// Takes over what the digests of all states say. The voters are those of the newest membership that is known here.
+    /// Compares the state digests of all servers and excludes the servers that differ from the majority. `voters` comes
+    /// from the latest membership known to this server.
     async fn judge(&self, voters: &BTreeSet<NodeId>) {
         let differing = self.digests.differing(voters);
         let compared = |differing: &Differing| {
@@ -252,13 +261,11 @@ impl Starts {
         let is_undecided = |differing: &&Differing| differing.odd.is_empty();
         let undecided = differing.as_ref().filter(is_undecided).map(|differing| {
             format!(
-                "{}, and no majority has the same. Issuing goes on: `carrack ca halt` stops it. Start the servers that are off: they \
-                 may make a majority. Keep every data directory and every server running, and compare {COMPARED} of each. Then \
-                 `carrack members remove` each server that is wrong, before any joins anew (docs/operations/recovery.md)",
+                "{}, and no majority of the voters has the same state. Certificates are still being issued: run `carrack ca halt` to stop that. Start the servers that are down, because they may complete a majority. Keep every data directory, keep every server running, and compare the output of {COMPARED} on each. Then run `carrack members remove` for each server with the wrong state, before any of them rejoins (docs/operations/recovery.md)",
                 compared(differing)
             )
         });
-        // The text names another entry at each comparison: only the first one is logged.
+        // Log only the first message, because each comparison names a different log index.
         let before = std::mem::replace(&mut self.seen().differing, undecided.clone());
         if let (None, Some(text)) = (before, undecided) {
             tracing::error!("{text}");
@@ -283,24 +290,25 @@ impl Starts {
         }
         tracing::error!("{text}");
         self.seen().content.refusal = Some(text.clone());
-        // The others hear of it.
+        // Announce the exclusion to the other servers.
         self.is_new.notify_one();
         if let Err(error) = self.change(|content| content.refusal = Some(text)).await {
-            tracing::warn!(%error, "the refusal is not written down");
+            tracing::warn!(%error, "cannot persist this server's exclusion from the cluster");
         }
     }
 
-    /// Another server has said whether it takes part.
+    /// Records the exclusion reason that a peer reported about itself. An empty string means that the peer is not
+    /// excluded.
     fn hear_refusal(&self, from: NodeId, refusal: String) {
         let mut seen = self.seen();
         if refusal.is_empty() {
             seen.withdrawn.remove(&from);
         } else if seen.withdrawn.insert(from, refusal.clone()).is_none() {
-            tracing::error!("server {from} takes no part: {refusal}");
+            tracing::error!("server {from} is excluded from the cluster, and reports: {refusal}");
         }
     }
 
-    /// Takes over what another server knows of third ones, durably.
+    /// Merges the incarnations that a peer has recorded for other servers, and persists the result.
     pub(crate) async fn learn(&self, others: &BTreeMap<u64, KnownStart>) -> Result<(), StartsError> {
         let me = self.me.0;
         self.change(|content| {
@@ -317,7 +325,7 @@ impl Starts {
         .await
     }
 
-    /// Another server has written down this start.
+    /// Persists that another server has recorded this server's current incarnation.
     async fn is_told(&self) -> Result<(), StartsError> {
         if self.refusal().is_some() || self.seen().content.is_told {
             return Ok(());
@@ -325,7 +333,7 @@ impl Starts {
         self.change(|content| content.is_told = true).await
     }
 
-    /// Forgets servers that are no members, and writes down what is new.
+    /// Drops the records of servers that are no longer members, and persists pending changes.
     async fn keep(&self, is_member: impl Fn(u64) -> bool) -> Result<(), StartsError> {
         {
             let mut seen = self.seen();
@@ -337,19 +345,19 @@ impl Starts {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        // Each change is one operation on a map or a field.
+        // Lock poisoning is harmless: each update is a single operation on a map or a field.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a server is known by this very start; an error if it has forgotten something.
+    /// Returns `true` if `shown` is the incarnation already recorded for `peer`. Fails if the peer has lost
+    /// acknowledged data.
     fn is_known(&self, peer: NodeId, shown: &Shown) -> Result<bool, Unmet> {
         let mut seen = self.seen();
         let Some(known) = seen.content.others.get_mut(&peer.0) else { return Ok(false) };
         if shown.forgets(known) {
             let known = *known;
             let text = format!(
-                "server {peer} runs from an old copy of its data directory, or twice: it shows start {} with entry {}, but {} with \
-                 entry {} was here. It has forgotten what it acknowledged, and is refused: {}",
+                "server {peer} runs from an old copy of its data directory, or is running twice: it presents start {} with a log up to entry {}, but this server has recorded {} with a log up to entry {}. Server {peer} has lost data that it acknowledged, and is refused: {}",
                 shown.start.number,
                 shown.began_at,
                 beside(known.start, shown.start),
@@ -379,9 +387,9 @@ impl Starts {
             *written = content.clone();
         }
         let mut seen = self.seen();
-        // It may have been refused meanwhile.
+        // This server may have been excluded while the file was being written.
         content.refusal = content.refusal.or(seen.content.refusal.take());
-        // And servers have acknowledged more.
+        // Peers may have acknowledged more entries while the file was being written.
         for (node, known) in &mut content.others {
             if let Some(meanwhile) = seen.content.others.get(node).filter(|meanwhile| meanwhile.start == known.start) {
                 known.has = known.has.max(meanwhile.has);
@@ -392,10 +400,11 @@ impl Starts {
     }
 }
 
-/// What shows on each server what it alone has.
+/// The commands that show a server's local state, so that an operator can compare servers.
 const COMPARED: &str = "`carrack acl token list --stale` and `carrack issuance export --stale`";
 
-/// What an operator does with a server that may be the only one that is right: the others may have forgotten a deletion.
+/// Returns the operator instructions for an excluded server that may hold the only correct state. For example, the
+/// other servers may have lost a deletion.
 fn compare_and_rejoin(node: NodeId) -> String {
     format!(
         "Keep its data directory: it may have what the others have forgotten, such as a deletion. Compare {COMPARED} of both sides \
@@ -404,13 +413,13 @@ fn compare_and_rejoin(node: NodeId) -> String {
     )
 }
 
-/// A start beside another one, which may have the same number.
+/// Formats `start` for a message that also mentions `other`. Adds "another" if both have the same number.
 fn beside(start: ServerStart, other: ServerStart) -> String {
     let another = if start.number == other.number { "another " } else { "" };
     format!("{another}start {}", start.number)
 }
 
-/// Writes down a start, unless the server is known by a later one.
+/// Records a peer's incarnation, unless it is stale compared with the one already recorded.
 fn note(content: &mut v1::Starts, node: u64, shown: &Shown) {
     let known = content.others.get(&node);
     if known.is_none_or(|known| !shown.forgets(known)) {

@@ -1,4 +1,5 @@
-//! Measures the round-trip time to the other servers. It needs no leader, because high latency can be the reason why there is none.
+//! Measures the round-trip time to the other servers. This works without a leader, because high latency can be what
+//! prevents an election.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +12,8 @@ use crate::{replica::Replica, tuning::Tuning};
 
 /// The timeout of each request that measures a slow link. The first request also opens the connection, which takes two more round trips.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The number of requests that measure a slow link. The fastest counts, so that a handshake or a short stall is not reported as latency.
+/// The number of requests that measure a slow link. The fastest is used, so that a handshake or a short stall is not
+/// reported as latency.
 const SAMPLES: usize = 4;
 
 /// The links to other servers that are too slow for this server's election timeouts.
@@ -43,7 +45,8 @@ impl SlowLinks {
 }
 
 impl Replica {
-    /// Measures the link to every other voter and learner. Returns `None` if no link is too slow; an unreachable server is not slow.
+    /// Measures the link to every other voter and learner. Returns `None` if no link is too slow. Unreachable servers
+    /// are not reported as slow.
     pub async fn measure_slow_links(&self) -> Option<SlowLinks> {
         let addresses = self.subscribe().borrow().membership.addresses.clone();
         let others = addresses.iter().filter(|(node, _)| **node != self.node());
@@ -51,7 +54,7 @@ impl Replica {
         SlowLinks::new(join_all(probes).await.into_iter().flatten().collect(), &self.core.tuning)
     }
 
-    /// The round-trip time to a server, if it is above the supported maximum.
+    /// Returns the round-trip time to a server if it exceeds the supported maximum.
     async fn probe(&self, node: NodeId, address: &str) -> Option<Duration> {
         let (links, limit) = (&self.core.links, self.core.tuning.round_trip_max());
         let sent_at = Instant::now();

@@ -1,6 +1,8 @@
-//! The leader's clock, which stamps entries. It begins at the lower median of a majority's clocks, commits that as its first entry
-//! and admits nothing before; then it counts monotonic time, slewed to the median, and never goes backwards. Nobody's own wall
-//! clock, the leader's included, can move the log's time far.
+//! The clock that the leader uses to timestamp log entries.
+//!
+//! A new leader starts the clock at the lower median of a majority's wall clocks, and accepts no commands until it has
+//! committed that timestamp. The clock then advances with monotonic time, slews toward the median, and never goes
+//! backwards. No single wall clock, not even the leader's, can move cluster time far.
 
 mod median;
 mod task;
@@ -18,36 +20,37 @@ pub use self::median::VotersClocks;
 pub(crate) use self::{task::ClockTask, voters::Voters};
 use crate::type_config::LeaderId;
 
-/// The farthest that stamps may be from a majority's clocks before the leader hands leadership over.
+/// Maximum difference between the leader's timestamps and a majority's clocks. Beyond it, the leader transfers
+/// leadership.
 pub(crate) const AGREEMENT: Duration = Duration::from_secs(5);
-/// How much faster or slower than monotonic time stamps go while they are slewed: one second in twenty.
+/// Limits the slew rate: the leader clock gains or loses at most one second in twenty relative to monotonic time.
 const SLEW_DIVISOR: u32 = 20;
 
-/// How well the leader's stamps and the servers' clocks agree.
+/// The status of the leader clock, and its offset from the voters' wall clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockStatus {
-    /// This server leads and its clock's first entry is committed: it admits commands.
+    /// Whether this server is the leader and has committed its first timestamp, so that it accepts commands.
     pub is_ready: bool,
-    /// A majority of the voters' clocks was within 5 s of the stamps when they were last asked.
+    /// Whether a majority of the voters' clocks was within 5 s of the leader clock at the last poll.
     pub has_majority: bool,
-    /// How far the lower median was ahead of the stamps then, in milliseconds.
+    /// How far the lower median of the voters' clocks was ahead of the leader clock at the last poll, in milliseconds.
     pub median_ahead_ms: i64,
 }
 
-/// The clock of this server while it leads.
+/// The clock that timestamps log entries. It runs only while this server is the leader.
 pub(crate) struct LeaderClock {
     ticking: Mutex<Option<Ticking>>,
     status: watch::Sender<ClockStatus>,
 }
 
-/// A running clock.
+/// The state of the leader clock while it runs.
 #[derive(Clone, Copy, Debug)]
 struct Ticking {
     leader: LeaderId,
-    /// The stamp at `since`.
+    /// The clock's reading at `since`.
     base: Timestamp,
     since: Instant,
-    /// What is still to be gained (or lost), slowly.
+    /// Whether the clock must gain `correction` by slewing. Otherwise it must lose that amount.
     is_behind: bool,
     correction: Duration,
     last: Timestamp,
@@ -58,7 +61,7 @@ impl Ticking {
         Self { leader, base, since, is_behind: false, correction: Duration::ZERO, last: base }
     }
 
-    /// What the clock shows at `now`.
+    /// Returns the clock's reading at `now`.
     fn reading(&self, now: Instant) -> Timestamp {
         let elapsed = now.saturating_duration_since(self.since);
         let slewed = self.correction.min(elapsed / SLEW_DIVISOR);
@@ -67,7 +70,7 @@ impl Ticking {
         corrected.max(self.last)
     }
 
-    /// Steers towards `median`.
+    /// Starts slewing the clock toward `median`.
     fn steer(&mut self, median: Timestamp, now: Instant) {
         let base = self.reading(now);
         let is_behind = median > base;
@@ -81,7 +84,7 @@ impl LeaderClock {
         Self { ticking: Mutex::new(None), status: watch::Sender::new(ClockStatus::default()) }
     }
 
-    /// A stamp for an entry that is proposed as this leader, if the clock is ready.
+    /// Returns this leader's ID and the timestamp for a new log entry, or `None` if the clock is not running.
     pub(crate) fn stamp(&self) -> Option<(LeaderId, Timestamp)> {
         let mut ticking = self.lock();
         let ticking = ticking.as_mut()?;
@@ -90,7 +93,7 @@ impl LeaderClock {
         Some((ticking.leader, stamp))
     }
 
-    /// Changes of the clock's status.
+    /// Subscribes to the clock's status.
     pub(crate) fn status(&self) -> watch::Receiver<ClockStatus> {
         self.status.subscribe()
     }
@@ -105,7 +108,7 @@ impl LeaderClock {
         self.status.send_replace(ClockStatus::default());
     }
 
-    /// Steers towards the median, and tells how far it was ahead.
+    /// Slews the clock toward `median` and publishes the current offset in the clock's status.
     fn steer(&self, median: Timestamp, has_majority: bool) {
         let mut ticking = self.lock();
         let Some(ticking) = ticking.as_mut() else { return };
@@ -117,7 +120,7 @@ impl LeaderClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Ticking>> {
-        // Each change is one assignment: a panic leaves nothing half done.
+        // Lock poisoning is harmless: each update is a single assignment.
         self.ticking.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! The replicated log of one datacenter: openraft on sled behind one handle, [`Replica`].
+//! The Raft-replicated log and state of one datacenter, built on openraft and sled. The entry point is [`Replica`].
 
 mod agent_registry;
 mod applied;

@@ -1,4 +1,5 @@
-//! openraft's log on an engine: the live window in memory for reading, one worker that writes whatever is queued with one sync.
+//! openraft's log storage, implemented on a storage engine. Reads are served from an in-memory copy of the unpurged
+//! entries. A single worker thread writes all queued entries with one fsync (group commit).
 
 mod open;
 mod retention;
@@ -31,27 +32,26 @@ use crate::{
     type_config::{Entry, LogId, TypeConfig, Vote, entry_bytes},
 };
 
-/// The most writes that wait for the worker. openraft sends the next append when the one before is queued, so this bounds the
-/// memory of a slow disk, not the throughput of a fast one.
+/// Capacity of the writer's queue. openraft sends the next append as soon as the previous one is queued, so this limits
+/// memory use on a slow disk without limiting throughput on a fast one.
 const JOBS_MAX: usize = 1024;
-/// The bytes that one message to a follower carries at most, if it is more than one entry.
+/// Maximum bytes of commands in one message to a follower. A single larger entry is still sent.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// Opens an engine on the worker that will use it.
+/// A function that opens the storage engine. It runs on the worker thread that will use the engine.
 pub type OpenEngine = Box<dyn FnOnce() -> Result<Box<dyn Engine>, crate::engine::EngineError> + Send>;
 
-/// Whose log it is.
+/// The server and store that the log must belong to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
-    /// The server.
     pub(crate) node: NodeId,
-    /// The store that is recorded for it.
+    /// The store ID recorded for this server.
     pub(crate) store: StoreId,
-    /// Whether the store may be missing, because the server was never started before.
+    /// Whether a missing store may be created. That is allowed only if the server has never run before.
     pub(crate) may_create: bool,
 }
 
-/// What the log needs.
+/// The external dependencies of the log store.
 pub(crate) struct LogPorts {
     pub(crate) engine: OpenEngine,
     pub(crate) files: Arc<dyn Files>,
@@ -59,7 +59,7 @@ pub(crate) struct LogPorts {
     pub(crate) fatal: Fatal,
 }
 
-/// The log. Clones share it.
+/// A handle to the Raft log. Clones share the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
@@ -69,13 +69,13 @@ struct Shared {
     window: Mutex<Window>,
     jobs: mpsc::Sender<Job>,
     size_on_disk: Arc<AtomicU64>,
-    /// The last entry of which the disk has let go since the start.
+    /// Index of the last entry purged from disk since startup.
     purged: Arc<watch::Sender<Option<u64>>>,
     durable: Arc<AtomicU64>,
     weakness: Option<String>,
 }
 
-/// What is in memory.
+/// The in-memory copy of the unpurged log entries and the log's metadata.
 #[derive(Default)]
 struct Window {
     entries: BTreeMap<u64, Entry>,
@@ -86,7 +86,7 @@ struct Window {
 }
 
 impl LogStore {
-    /// Opens the log and verifies all of it.
+    /// Opens the log and verifies every entry.
     pub(crate) async fn open(owner: Owner, ports: LogPorts) -> Result<Self, LogError> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (opened, result) = oneshot::channel();
@@ -115,63 +115,63 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// The id of an entry that is in memory.
+    /// Returns the log ID of the entry at `index`, if that entry is in memory.
     pub(crate) fn id_at(&self, index: u64) -> Option<LogId> {
         self.window().entries.get(&index).map(|entry| entry.log_id)
     }
 
-    /// The last vote that is durable.
+    /// Returns the last durable vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.window().vote
     }
 
-    /// The last entry that is durable; 0 before the second one.
+    /// Returns the index of the last durable entry, or 0 if the log is empty. The first entry also has index 0.
     pub(crate) fn durable(&self) -> u64 {
         self.shared.durable.load(Ordering::Relaxed)
     }
 
-    /// Why something that is durable may be gone when the machine loses power, and what to do.
+    /// Returns a warning with advice if synced data could be lost on power failure.
     pub(crate) fn weakness(&self) -> Option<&str> {
         self.shared.weakness.as_deref()
     }
 
-    /// How many bytes of commands are in memory.
+    /// Returns the total size in bytes of the commands held in memory.
     pub(crate) fn window_bytes(&self) -> usize {
         self.window().bytes
     }
 
-    /// The first entries after `index`, at most `count`.
+    /// Returns up to `count` entries that follow `index`.
     pub(crate) fn after(&self, index: u64, count: usize) -> Vec<Entry> {
         self.window().entries.range(index + 1..).take(count).map(|(_, entry)| entry.clone()).collect()
     }
 
-    /// The last entry deleted from the front.
+    /// Returns the ID of the last entry purged from the start of the log.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.window().purged
     }
 
-    /// How many bytes the store took when it was last measured.
+    /// Returns the store's size on disk in bytes, as last measured.
     pub(crate) fn size_on_disk(&self) -> u64 {
         self.shared.size_on_disk.load(Ordering::Relaxed)
     }
 
-    /// Brings the high-water file up to date; call it at least once in its allowed age.
+    /// Prompts the writer to update the high-water file. Call it at least once per `INDEX_AGE_MAX`.
     pub(crate) fn tick(&self) {
-        // A full queue writes the file by itself.
+        // The tick can be dropped if the queue is full, because the queued writes also update the file.
         drop(self.shared.jobs.try_send(Job::Tick));
     }
 
-    /// Writes what is queued and the high-water file, and closes the engine.
+    /// Flushes the queued writes and the high-water file, then closes the engine.
     pub(crate) async fn stop(&self) {
         let (done, stopped) = oneshot::channel();
         if self.shared.jobs.send(Job::Stop { done }).await.is_ok() {
-            // The worker drops the sender when it ends, in whatever way.
+            // This cannot hang: the worker drops the sender however it exits.
             drop(stopped.await);
         }
     }
 
     fn window(&self) -> MutexGuard<'_, Window> {
-        // No panic can leave the window half changed: each change is one map operation.
+        // Lock poisoning is harmless: each update is a single map operation.
         self.shared.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -187,7 +187,7 @@ impl LogStore {
 }
 
 fn worker_gone() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the log's worker has ended")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the Raft log writer thread has exited")
 }
 
 impl Window {
@@ -204,7 +204,7 @@ impl Window {
     }
 
     fn purge(&mut self, last: LogId) {
-        // One by one: what stays may be much more than what goes.
+        // Remove entries one at a time, because far more entries may remain than are purged.
         while let Some(first) = self.entries.first_entry().filter(|first| *first.key() <= last.index) {
             self.bytes -= entry_bytes(&first.remove());
         }

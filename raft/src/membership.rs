@@ -1,5 +1,5 @@
-//! Changes of the membership, on the leader. Each names the membership that its caller saw: if another one is in force by then,
-//! nothing happens.
+//! Raft membership changes, which run on the leader. Each change is a compare-and-swap: it names the membership that
+//! the caller saw, and fails if the membership has changed since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,31 +16,30 @@ use crate::{
     type_config::TypeConfig,
 };
 
-/// Why the membership was not changed.
+/// An error from changing the Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Another server leads.
-    #[error("this server does not lead; {}", .leader.map_or_else(|| "no leader is known".into(), |leader| format!("server {leader} does")))]
+    /// This server is not the leader.
+    #[error("this server is not the leader; {}", .leader.map_or_else(|| "no leader is known".into(), |leader| format!("the leader is server {leader}")))]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// The membership is not the one that the caller saw.
-    #[error("the membership has changed meanwhile")]
+    /// The membership has changed since the caller read it.
+    #[error("the membership was changed concurrently")]
     Changed,
-    /// Another change is under way, or half done.
-    #[error("another change of the membership is under way; finish it first")]
+    /// Another membership change is in progress or was left unfinished.
+    #[error("another membership change is in progress; finish it first")]
     InProgress,
-    /// The change makes no sense for this membership.
-    #[error("the membership cannot be changed so: {reason}")]
+    /// The change is not valid for the current membership.
+    #[error("invalid membership change: {reason}")]
     Refused {
-        /// Why.
         reason: String,
     },
-    /// It may still happen.
-    #[error("the change of the membership is not committed yet, and may still be")]
+    /// The change is not known to be committed, but may still take effect.
+    #[error("the membership change is not committed yet, but may still take effect")]
     OutcomeUnknown,
-    /// This server stops.
+    /// This server is shutting down.
     #[error("this server is stopping")]
     Stopped,
 }
@@ -53,7 +52,7 @@ pub(crate) fn add_learner(
     address: String,
 ) -> Result<Option<Change>, MembershipError> {
     if let Some(known) = view.addresses.get(&node) {
-        let reason = format!("server {node} is a member already, at {known}");
+        let reason = format!("server {node} is already a member, with address {known}");
         return if *known == address { Ok(None) } else { Err(MembershipError::Refused { reason }) };
     }
     uniform(view)?;
@@ -107,7 +106,7 @@ fn uniform(view: &MembershipView) -> Result<(), MembershipError> {
     if view.is_joint { Err(MembershipError::InProgress) } else { Ok(()) }
 }
 
-/// Commits a change if the membership is still `expected`.
+/// Commits a membership change if the current membership is still `expected`.
 pub(crate) async fn change(
     raft: &Raft,
     change: Change,
@@ -115,7 +114,7 @@ pub(crate) async fn change(
     deadline: Instant,
 ) -> Result<(), MembershipError> {
     let precondition = Precondition::LastMembershipLogId { last_membership_log_id: expected.0 };
-    // Who leaves the voters leaves the cluster: a server that was removed must not stay as a learner.
+    // Pass `retain = false`, so that a removed voter leaves the cluster instead of becoming a learner.
     let changed = raft.change_membership_if(change, false, [precondition]);
     let changed = timeout_at(deadline, changed).await.map_err(|_| MembershipError::OutcomeUnknown)?;
     changed.map(drop).map_err(explain)

@@ -1,5 +1,5 @@
-//! Between the servers of one datacenter: openraft's messages and our own calls over gRPC, on connections that somebody else
-//! dialled, accepted and authenticated.
+//! The gRPC transport between the servers of one datacenter, for openraft's messages and carrack's own RPCs.
+//! Connections are dialed, accepted and authenticated outside this crate.
 
 mod channels;
 mod client;
@@ -35,23 +35,25 @@ pub use self::{
     transfers::Transfer,
 };
 
-/// The largest message: a batch of entries of one MiB, or one entry with the largest command, and room.
+/// Maximum gRPC message size. It fits a 1 MiB batch of entries, or one entry with the largest command, with headroom.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// The most commands in one forwarded batch; as many as an entry has.
+/// Maximum number of commands in one forwarded batch. It equals the limit for one log entry.
 pub(crate) const FORWARD_COMMANDS_MAX: usize = crate::proposer::ENTRY_PROPOSALS_MAX;
 
-/// Metadata of every call: the sender's node id.
+/// gRPC metadata key for the sender's node ID, sent with every request.
 const NODE_KEY: &str = "carrack-node";
-/// Metadata of every call: the sender's store.
+/// gRPC metadata key for the sender's store ID, sent with every request.
 const STORE_KEY: &str = "carrack-store";
-/// Metadata of every call: the sender's cluster.
+/// gRPC metadata key for the sender's cluster ID, sent with every request.
 const CLUSTER_KEY: &str = "carrack-cluster";
-/// Metadata of every call: the sender's start. Releases of the first feature level send and read none.
+/// gRPC metadata key for the sender's incarnation, sent with every request. Releases at feature level 1 neither send
+/// nor read it.
 const START_KEY: &str = "carrack-start";
-/// Metadata of every call: what the sender knows of the receiver. Metadata of a refusal: what was known of the caller.
+/// gRPC metadata key for the incarnation that the sender has recorded for the receiver. It is sent with requests, and
+/// with the error that rejects a stale caller.
 const KNOWN_KEY: &str = "carrack-known";
 
-/// Who this server is to the others.
+/// The IDs that this server presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
@@ -59,19 +61,19 @@ pub(crate) struct Identity {
     pub(crate) cluster: Uuid,
 }
 
-/// The leader's answer to one forwarded command.
+/// The leader's result for one forwarded command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Forwarded {
-    /// It was applied in this entry.
+    /// The command was applied at this log index, with this outcome.
     Decided(u64, Outcome),
-    /// It was not proposed: that server does not lead, or is full.
+    /// The command was not proposed, because the receiver is not the leader or is overloaded.
     NotProposed,
-    /// It may or may not be applied.
+    /// The command may or may not be applied.
     Unknown,
 }
 
 impl Forwarded {
-    /// The answer for a server that reads no more than `level`.
+    /// Converts the result to a form that a server at feature level `level` can decode.
     fn readable_at(self, level: FeatureLevel) -> Self {
         match self {
             Self::Decided(index, outcome) => Self::Decided(index, outcome.readable_at(level)),
@@ -80,27 +82,27 @@ impl Forwarded {
     }
 }
 
-/// The forwarded commands.
+/// Encodes commands for forwarding to the leader.
 pub(crate) fn encode_commands(commands: &[&Command]) -> Result<Bytes, stored::EncodeError> {
     stored::encode(Kind::Forward, Schema::FIRST, commands).map(Bytes::from)
 }
 
-/// The form of a message of the consensus protocol, the older one first.
+/// The encoding of a Raft message. Variants are ordered from oldest to newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Spoken {
-    /// openraft's own types in an envelope: what every server reads.
+    /// openraft's types, serialized in an envelope. Every release can read this encoding.
     Envelopes,
-    /// Protobuf, since [`levels::OWN_MESSAGES`].
+    /// Protobuf, available from feature level [`levels::OWN_MESSAGES`].
     Messages,
 }
 
 impl Spoken {
-    /// What every server of a datacenter reads whose feature level this is.
+    /// Returns the newest encoding that every server in a datacenter at feature level `level` can read.
     fn at(level: FeatureLevel) -> Self {
         if level >= levels::OWN_MESSAGES { Self::Messages } else { Self::Envelopes }
     }
 
-    /// The form of this message, in which it is answered.
+    /// Returns the encoding of `message`. The response uses the same encoding.
     fn of(message: &Message) -> Self {
         if message.form.is_some() { Self::Messages } else { Self::Envelopes }
     }
@@ -114,7 +116,7 @@ impl Spoken {
     }
 }
 
-/// The value of a message in either form.
+/// Decodes a Raft message in either encoding.
 fn decode<T: DeserializeOwned + Wire>(message: Message) -> Result<T, Status> {
     match message.form {
         Some(form) => wire::from_form(form),

@@ -1,4 +1,5 @@
-//! What this crate needs from outside. `node` has the adapters, the simulator has its own.
+//! Traits for this crate's external dependencies, such as clock, randomness, files and network. The `node` crates
+//! provide the real implementations, and the simulator provides its own.
 
 use std::{
     io::{self, Read, Write},
@@ -16,126 +17,127 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use uuid::Uuid;
 
-/// The machine's clock, which may be wrong. Only the leader's clock and tests of certificates from outside look at it.
+/// The machine's wall clock, which may be wrong. It is used only for the leader clock and to validate external
+/// certificates.
 pub trait WallClock: Send + Sync {
-    /// What the clock shows.
+    /// Returns the current wall clock time.
     fn now(&self) -> Timestamp;
 }
 
-/// Random bytes that nobody can guess.
+/// A source of cryptographically secure random bytes.
 pub trait Entropy: Send + Sync {
-    /// Fills `bytes`.
+    /// Fills `bytes` with random data.
     fn fill(&self, bytes: &mut [u8]);
 }
 
-/// Runs work that reads and writes files, or is long, beside the async tasks. The work only ever waits for channels.
+/// Runs file I/O and long computations outside the async runtime. The work must await nothing but channels.
 pub trait Workers: Send + Sync {
-    /// Starts `work` under a name that shows in a thread list.
+    /// Starts `work` in the background. `name` becomes the thread name.
     fn run(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()>;
 }
 
-/// Named files in one directory, each written whole: it is there completely after `replace` or `commit`, or not at all.
+/// A directory of files that are written atomically. A file appears complete after `replace` or `commit`, and is never
+/// partially written.
 pub trait Files: Send + Sync {
-    /// The content of a file, or `None` if there is none.
+    /// Returns the content of a file, or `None` if it does not exist.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
-    /// Puts `bytes` in the place of a file's content, durably.
+    /// Atomically and durably replaces a file's content with `bytes`.
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
-    /// Begins a new file that takes its name when it is committed.
+    /// Starts writing a new file, which appears under `name` once it is committed.
     fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>>;
-    /// Opens a file for reading from its beginning.
+    /// Opens a file for reading.
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>>;
-    /// The names of the files, sorted.
+    /// Returns the file names in sorted order.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// Deletes a file; none is no error.
+    /// Deletes a file. Succeeds if the file does not exist.
     fn remove(&self, name: &str) -> io::Result<()>;
 }
 
-/// A file that has no name yet. Dropped without a commit it leaves nothing.
+/// A file that is being written and is not yet visible under its name. Dropping it without a commit deletes it.
 pub trait NewFile: Write + Send {
-    /// Makes the content durable and gives the file its name.
+    /// Makes the content durable and renames the file to its final name.
     fn commit(self: Box<Self>) -> io::Result<()>;
 }
 
-/// A connection to another server, authenticated and encrypted by whoever dialled it.
+/// A connection to another server. The dialer has already authenticated and encrypted it.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// See [`Stream`].
+/// A boxed [`Stream`].
 pub type BoxedStream = Box<dyn Stream>;
 
 /// Connects to other servers.
 pub trait Dialer: Send + Sync {
-    /// Connects to server `node` at `address` and makes sure that it is that server.
+    /// Connects to `address` and verifies that the peer is server `node`.
     fn dial(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>>;
 }
 
-/// Finds out whether anything listens at an address.
+/// A function that checks whether anything is listening at an address.
 pub type Answers = Arc<dyn Fn(&str) -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// What is recorded of the other servers.
+/// The recorded identities and addresses of the other servers.
 pub trait PeerDirectory: Send + Sync {
-    /// Whether the server with this store and cluster may speak as `node`.
+    /// Checks that a peer with these store and cluster IDs may act as server `node`.
     fn check(&self, node: NodeId, store: StoreId, cluster: Uuid) -> Result<(), Refusal>;
-    /// Where the server is reached, if something newer than the Raft membership is known.
+    /// Returns the server's address, if a newer one than that in the Raft membership is known.
     fn address(&self, node: NodeId) -> Option<String>;
 }
 
-/// Why a peer is refused.
+/// The reason why a peer is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The peer belongs to another cluster.
-    #[error("the peer belongs to cluster {found}, this is cluster {expected}")]
+    #[error("the peer belongs to cluster {found}, but this server belongs to cluster {expected}")]
     OtherCluster {
-        /// What the peer says.
+        /// The cluster ID that the peer presented.
         found: Uuid,
-        /// What is recorded.
+        /// This server's cluster ID.
         expected: Uuid,
     },
-    /// The peer's store is not the one recorded for its id.
-    #[error("server {node} speaks from store {found}, recorded is store {expected}")]
+    /// The peer's store ID differs from the one recorded for its node ID.
+    #[error("server {node} presents store ID {found}, but its recorded store ID is {expected}")]
     OtherStore {
-        /// The server.
         node: NodeId,
-        /// What the peer says.
+        /// The store ID that the peer presented.
         found: StoreId,
-        /// What is recorded.
+        /// The store ID recorded for the peer.
         expected: StoreId,
     },
-    /// No such member, or a removed one.
+    /// The peer is unknown or was removed from the cluster.
     #[error("server {node} is not a member: {reason}")]
     NotMember {
-        /// The server.
         node: NodeId,
-        /// Why.
         reason: String,
     },
 }
 
-/// Looks on when entries are applied. Real servers have none; the simulator checks what must always hold.
+/// A hook that observes applied log entries. The simulator uses it to check invariants. Real servers have none.
 pub trait ApplyObserver: Send + Sync {
-    /// Entry `index` was applied: what it says, what it led to, and the state after it.
+    /// Called after log entry `index` is applied, with its commands, their outcomes and the resulting state.
     fn applied(&self, index: u64, commands: &Commands, outcomes: &[Outcome], after: &State);
 
-    /// The state up to entry `index` came in a snapshot, or from one at start.
+    /// Called after the state up to log entry `index` is loaded from a snapshot, received from the leader or read at
+    /// startup.
     fn installed(&self, index: u64, state: &State);
 }
 
-/// What ends the process when it must not go on, with the reason. After it, nothing more is written.
+/// A hook that exits the process after an unrecoverable error. Its argument is the reason. Nothing is written after it
+/// is called.
 pub type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// The exit code of a process that could not write its store: not a code of a shell or of the command line.
+/// Exit code after a fatal storage error. It is distinct from the exit codes of shells and of the CLI.
 const FATAL_EXIT_CODE: i32 = 70;
 
-/// The fatal hook of a real process: it says why and exits.
+/// Returns the fatal-error hook for a real process, which logs the reason and exits.
 pub fn exit_process() -> Fatal {
     Arc::new(|reason| {
-        tracing::error!("the store cannot be trusted any more, the process ends: {reason}");
+        tracing::error!("exiting because this server's Raft storage is no longer safe to use: {reason}");
         std::process::exit(FATAL_EXIT_CODE);
     })
 }
 
-/// The workers of a real process: one named thread each.
+/// The `Workers` implementation for a real process. It spawns one named thread per job.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NamedThreads;
 

@@ -1,6 +1,8 @@
-//! The way of a command into the log, from any server. One task takes everything that is queued: on the leader it makes one entry
-//! of it and goes on without waiting for the commit, elsewhere it sends one message to the leader. When nothing is in flight a
-//! command goes at once; under load the batches grow by themselves, because only a few are in flight.
+//! Proposes commands to the Raft log from any server.
+//!
+//! One task batches all queued commands. The leader appends a batch as one log entry without waiting for the commit,
+//! and a follower forwards it to the leader in one message. A command is sent immediately if nothing is in flight. Only
+//! a few batches may be in flight, so batches grow under load.
 
 mod batch;
 mod dispatch;
@@ -18,70 +20,72 @@ use tokio::{
 
 pub(crate) use self::dispatch::Dispatcher;
 
-/// The most proposals in one entry. Outcomes of one entry come together, so this bounds latency too.
+/// Maximum number of proposals in one log entry. All outcomes of an entry are delivered together, so this also bounds
+/// latency.
 pub(crate) const ENTRY_PROPOSALS_MAX: usize = 256;
-/// The most bytes of commands in one entry, if it is more than one command: an entry is one message and some hundred stored values.
+/// Maximum bytes of commands in one log entry, unless it has only one command. An entry is sent as one message and
+/// stored as on the order of a hundred database values.
 pub(crate) const ENTRY_BYTES_MAX: usize = 256 << 10;
-/// The largest command of this datacenter's own. A leaf with its facts has one KiB, the largest policy 170.
+/// Maximum size of a command that originates in this datacenter. An issuance record takes 1 KiB, and the largest policy
+/// 170 KiB.
 pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 10;
-/// The largest command with what was heard from the primary: several of its largest records are one change, and so are all of its roots
-/// with the certificates above them.
+/// Maximum size of a command that replicates data from the primary datacenter. One change can hold several of the
+/// primary's largest records, or all of its roots with their certificate chains.
 pub(crate) const FOLLOWED_BYTES_MAX: usize = 2 << 20;
-/// The most proposals that wait on this server: a second of work at the fastest. More would only wait past their deadlines.
+/// Maximum number of queued proposals on this server: about one second of work at peak throughput. Further proposals
+/// would only miss their deadlines.
 const QUEUE_MAX: usize = 8192;
-/// How much longer than its deadline a proposer waits for the task, which decides at the deadline.
+/// Extra time that a caller waits past its deadline, so that the dispatcher can report the result that it determines at
+/// the deadline.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// A decided command.
+/// The result of a proposed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposed {
-    /// The entry that decided it.
+    /// Index of the log entry at which the outcome was determined.
     pub index: u64,
-    /// What it came to.
     pub outcome: Outcome,
 }
 
-/// Why a command has no outcome.
+/// An error that prevented a proposed command from returning an outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was proposed: no leader was found in time.
-    #[error("no server leads this datacenter; nothing was changed")]
+    /// No leader was found before the deadline. The command was not proposed.
+    #[error("this datacenter has no leader; nothing was changed")]
     NoLeader,
-    /// It may have happened, or may still happen.
-    #[error("the outcome is unknown: the leader was lost before it answered")]
+    /// The command may have been applied, or may still be applied later.
+    #[error("contact with the leader was lost before it responded; the change may or may not have been applied")]
     OutcomeUnknown,
-    /// Nothing was proposed: too much waits already.
-    #[error("{QUEUE_MAX} proposals wait already on this server; nothing was changed")]
+    /// The proposal queue is full. The command was not proposed.
+    #[error("this server is overloaded: {QUEUE_MAX} writes are already queued; nothing was changed")]
     Overloaded,
-    /// Nothing was proposed: the command is too large.
-    #[error("the command has {bytes} bytes; the most is {bytes_max}")]
+    /// The command exceeds the size limit and was not proposed.
+    #[error("the Raft command is too large: it has {bytes} bytes, and the limit is {bytes_max}")]
     TooLarge {
-        /// Its size.
         bytes: usize,
-        /// The most that it may have.
         bytes_max: usize,
     },
-    /// Nothing was proposed: only the leader may propose this, and this server does not lead.
-    #[error("only the leader may propose this, and this server does not lead")]
+    /// The command cannot be forwarded, and this server is not the leader. The command was not proposed.
+    #[error("only the leader may propose this command, and this server is not the leader")]
     NotLeader,
-    /// Nothing was proposed: it would add a record, and too few disks have room.
+    /// The command would add a record, but too few servers have enough free disk space. The command was not proposed.
     #[error("{0}")]
     NoRoom(String),
-    /// This server stops.
+    /// This server is shutting down.
     #[error("this server is stopping; nothing was changed")]
     Stopped,
 }
 
 type Reply = oneshot::Sender<Result<Proposed, ProposeError>>;
 
-/// A command on its way.
+/// A command that is queued or in flight.
 pub(crate) struct Pending {
     command: Command,
     bytes: usize,
     proposer: NodeId,
-    /// Another server forwarded it here: it goes nowhere else.
+    /// Whether another server forwarded the command. A forwarded command is never forwarded again.
     is_forwarded: bool,
-    /// It may be in the log already.
+    /// Whether an earlier attempt may already have appended the command to the log.
     is_maybe_proposed: bool,
     deadline: Instant,
     reply: Reply,
@@ -89,31 +93,31 @@ pub(crate) struct Pending {
 
 impl Pending {
     fn finish(self, result: Result<Proposed, ProposeError>) {
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         drop(self.reply.send(result));
     }
 
-    /// What its caller is told when it cannot be proposed any more.
+    /// Fails the proposal with `error`, or with `OutcomeUnknown` if an earlier attempt may have reached the log.
     fn give_up(self, error: ProposeError) {
         let error = if self.is_maybe_proposed { ProposeError::OutcomeUnknown } else { error };
         self.finish(Err(error));
     }
 }
 
-/// Where commands enter.
+/// A handle for submitting commands to the proposal queue.
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Pending>,
 }
 
 impl Proposer {
-    /// The entrance and the queue behind it.
+    /// Creates the handle and the receiving end of its queue.
     pub(crate) fn new() -> (Self, mpsc::Receiver<Pending>) {
         let (queue, pending) = mpsc::channel(QUEUE_MAX);
         (Self { queue }, pending)
     }
 
-    /// Proposes and waits for the outcome.
+    /// Proposes a command and waits for its outcome.
     pub(crate) async fn propose(
         &self,
         command: Command,
@@ -140,14 +144,14 @@ impl Proposer {
     }
 }
 
-/// How many batches may be in flight.
+/// Limits on the batches in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InFlight {
-    /// Entries of this leader that are not applied.
+    /// Maximum number of entries that this leader has proposed but not yet applied.
     pub(crate) entries: usize,
-    /// Messages to the leader that are not answered.
+    /// Maximum number of forwarded batches that await the leader's response.
     pub(crate) forwards: usize,
-    /// The longest that a message to the leader waits for its answer.
+    /// Timeout for the leader's response to a forwarded batch.
     pub(crate) forward_timeout: Duration,
 }
 

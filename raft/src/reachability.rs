@@ -1,4 +1,4 @@
-//! Which voters answer this server: any server can ask them, whoever leads.
+//! Checks which voters are reachable from this server. It works on any server, with or without a leader.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use futures::future::join_all;
 use crate::replica::Replica;
 
 impl Replica {
-    /// The voters that answer this server now, itself among them. Takes as long as an election where one is silent.
+    /// Returns the voters that respond to this server now, including this server if it is a voter. Takes up to the
+    /// maximum election timeout if a voter is unreachable.
     pub async fn answering(&self) -> BTreeSet<NodeId> {
         let membership = self.subscribe().borrow().membership.clone();
         let asked = membership.voters.iter().map(|voter| {

@@ -1,4 +1,5 @@
-//! Linearizable reads from any server: everybody who asks while a round to the leader is under way shares the next round.
+//! Linearizable reads from any server, using Raft's ReadIndex. All reads that arrive while a request to the leader is
+//! in flight share the next request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,40 +15,41 @@ use crate::{
     status::{Leadership, Role},
 };
 
-/// The most reads that wait for a round; as many as blocking queries, and each is a few bytes.
+/// Maximum number of reads that wait for a read index. It equals the limit for blocking queries, and each read takes
+/// only a few bytes.
 const QUEUE_MAX: usize = 32_768;
-/// How long to wait for another leader after a round failed, unless leadership changes.
+/// Delay before retrying a failed read index request. A leadership change ends the delay early.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Why there is no consistent state to read.
+/// An error from a linearizable read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader confirmed itself in time.
-    #[error("no server leads this datacenter, so no consistent read is possible")]
+    /// No leader confirmed its leadership before the deadline.
+    #[error("this datacenter has no leader, so a consistent read is not possible")]
     NoLeader,
-    /// The leader answered, but this server is not that far.
-    #[error("this server lags: it has applied entry {applied}, the leader confirmed entry {needed}")]
+    /// The leader returned a read index, but this server did not apply that entry before the deadline.
+    #[error("this server is behind the leader: it has applied log entry {applied}, but a consistent read needs entry {needed}")]
     Lagging {
-        /// The last applied entry.
+        /// Index of the last applied entry.
         applied: u64,
-        /// The entry that a consistent read needs.
+        /// The read index that the leader returned.
         needed: u64,
     },
-    /// Too many reads wait.
-    #[error("{QUEUE_MAX} consistent reads wait already on this server")]
+    /// The read queue is full.
+    #[error("this server is overloaded: {QUEUE_MAX} consistent reads are already queued")]
     Overloaded,
-    /// This server stops.
+    /// This server is shutting down.
     #[error("this server is stopping")]
     Stopped,
 }
 
-/// A read that waits for its index.
+/// A read that is waiting for its read index.
 pub(crate) struct Reading {
     deadline: Instant,
     reply: oneshot::Sender<u64>,
 }
 
-/// Where reads enter.
+/// A handle for submitting linearizable reads.
 #[derive(Clone)]
 pub(crate) struct Reader {
     queue: mpsc::Sender<Reading>,
@@ -59,7 +61,7 @@ impl Reader {
         (Self { queue }, readings)
     }
 
-    /// A state that is at least as new as every outcome that anybody had before the call, and knows what time it is.
+    /// Returns a state that reflects every write completed before this call, and whose cluster time is current.
     pub(crate) async fn read(&self, published: &Published, deadline: Instant) -> Result<Arc<AppliedState>, ReadError> {
         let (reply, index) = oneshot::channel();
         self.queue.try_send(Reading { deadline, reply }).map_err(|error| match error {
@@ -72,7 +74,7 @@ impl Reader {
     }
 }
 
-/// The task behind the queue.
+/// The task that obtains read indexes for the queued reads.
 pub(crate) struct ReadTask {
     pub(crate) queue: mpsc::Receiver<Reading>,
     pub(crate) raft: Raft,
@@ -89,14 +91,15 @@ impl ReadTask {
                 match self.round().await {
                     Some(index) => {
                         for reading in readings.drain(..) {
-                            // Whoever asked may have given up.
+                            // The caller may have stopped waiting.
                             let _ = reading.reply.send(index);
                         }
                     }
                     None => {
                         let now = Instant::now();
                         readings.retain(|reading| reading.deadline > now && !reading.reply.is_closed());
-                        // Whichever comes first is right. Nobody will ever lead again where nobody looks after leadership any more.
+                        // Retry after the delay or on a leadership change, whichever comes first. A closed channel
+                        // means that the replica has stopped.
                         if let Ok(Err(_)) = timeout(PAUSE, self.leadership.changed()).await {
                             return;
                         }
@@ -109,7 +112,8 @@ impl ReadTask {
     async fn round(&self) -> Option<u64> {
         let leadership = self.leadership.borrow().clone();
         if leadership.role == Role::Leader {
-            // Before its clock has begun the log's time is that of the last leader: what has ended since would be read as alive.
+            // Until the leader clock starts, cluster time is still that of the previous leader. A read could then see
+            // expired records as valid.
             if !leadership.is_ready_leader() {
                 return None;
             }
@@ -117,6 +121,6 @@ impl ReadTask {
         }
         let (node, address) = leadership.leader_and_address()?;
         let index = self.links.read_index(node, &address).await;
-        index.inspect_err(|status| tracing::debug!(status = %crate::error_chain::describe(status), leader = node, "no index to read at")).ok()
+        index.inspect_err(|status| tracing::debug!(status = %crate::error_chain::describe(status), leader = node, "cannot get a read index from the leader")).ok()
     }
 }

@@ -1,4 +1,4 @@
-//! The only face of this crate: one server's copy of the datacenter's log and state. Nothing of openraft shows through it.
+//! This crate's main API: one server's replica of the datacenter's Raft log and state. It exposes no openraft types.
 
 mod log_compactor;
 mod open;
@@ -54,17 +54,18 @@ use crate::{
     watch::TooManyWatchers,
 };
 
-/// After this time leadership is offered again: longer than an election on a busy machine.
+/// Delay before a leadership transfer is retried. It is longer than an election takes on a busy machine.
 const TRANSFER_AGAIN: Duration = Duration::from_secs(3);
-/// A leader is not called silent before this: a busy machine pauses for a second.
+/// Minimum time without contact before a leader counts as unreachable. A busy machine can pause for a second.
 const SILENT_AFTER_MIN: Duration = Duration::from_secs(2);
-/// The most entries that are read ahead of the state. Each append writes down how far the log is committed, so a crash loses few.
+/// Maximum number of unapplied entries that `Replica::unapplied` reads. Each append also persists the commit index, so
+/// few entries are unapplied after a crash.
 const UNAPPLIED_MAX: usize = 256;
 
-/// openraft with our types.
+/// openraft's `Raft` with carrack's type parameters.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// What every part of a replica shares.
+/// The state that all components of a replica share.
 pub(crate) struct Core {
     pub(crate) raft: Raft,
     pub(crate) snapshots: Snapshots,
@@ -82,43 +83,43 @@ pub(crate) struct Core {
     directory: Arc<dyn PeerDirectory>,
     pub(crate) fatal: Fatal,
     pub(crate) receiving_places: Semaphore,
-    /// The snapshots that come from other servers.
+    /// Incoming snapshot transfers.
     pub(crate) receiving: Arc<Transfers>,
-    /// The longest that nothing of a snapshot moves.
+    /// Maximum time that a snapshot transfer may make no progress.
     pub(crate) snapshot_silence: Duration,
     sending: Arc<Transfers>,
     pub(crate) heard: Heard,
     pub(crate) tuning: Tuning,
-    /// A leader that was not heard for so long leads nobody here.
+    /// Time without contact after which this server considers the leader unreachable.
     silent_after: Duration,
-    /// Who knows the agents that follow this server.
+    /// The registry of the agents that are connected to this server.
     pub(crate) agents: OnceLock<Arc<dyn AgentRegistry>>,
-    /// Dropping it ends every task.
+    /// The replica's background tasks. Dropping the set aborts them.
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// One server's copy of the log and the state. Clones share it.
+/// One server's replica of the Raft log and the state. Clones share the same replica.
 #[derive(Clone)]
 pub struct Replica {
     pub(crate) core: Arc<Core>,
 }
 
-/// Why a cluster was not begun.
+/// An error from bootstrapping a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InitializeError {
-    /// This server belongs to a cluster already.
-    #[error("this server belongs to a cluster already: {reason}")]
+    /// This server already belongs to a cluster.
+    #[error("this server already belongs to a cluster: {reason}")]
     NotAllowed {
-        /// What openraft says.
+        /// openraft's error message.
         reason: String,
     },
-    /// This server stops.
+    /// This server is shutting down.
     #[error("this server is stopping")]
     Stopped,
 }
 
 impl Replica {
-    /// Begins a cluster of this server alone. A second call is refused.
+    /// Bootstraps a cluster with this server as its only member. A second call fails.
     pub async fn initialize(&self, address: &str) -> Result<(), InitializeError> {
         use openraft::errors::RaftError;
         let members = BTreeMap::from([(self.node().0, BasicNode { addr: address.to_owned() })]);
@@ -128,15 +129,18 @@ impl Replica {
         })
     }
 
-    /// Whether this server belongs to a cluster, or has ever heard from one.
+    /// Returns `true` if this server belongs to a cluster or has ever received a Raft message from one.
     pub async fn is_initialized(&self) -> Result<bool, InitializeError> {
         self.core.raft.is_initialized().await.map_err(|_| InitializeError::Stopped)
     }
 
-    /// Proposes a command from this server, wherever the leader is, and waits for its outcome. One above the datacenter's feature
-    /// level is refused here: the leader may be of a release that cannot read it.
+    /// Proposes a command, forwarding it to the leader if needed, and waits for its outcome.
+    ///
+    /// A command above the datacenter's feature level is rejected locally, because the leader may run a release that
+    /// cannot decode it.
     pub async fn propose(&self, command: Command, deadline: Instant) -> Result<Proposed, ProposeError> {
-        // Where it still leads, the others have a leader of their own or are about to.
+        // An excluded server must not propose, even if it still acts as leader. The other servers have elected their
+        // own leader or soon will.
         self.core.starts.check_own().map_err(|_| ProposeError::NoLeader)?;
         if let Some(refused) = self.refuse_above_level(&command, deadline).await? {
             return Ok(refused);
@@ -151,7 +155,7 @@ impl Replica {
         if self.state().state.check_level(command).is_ok() {
             return Ok(None);
         }
-        // The level may have been raised, and this server may not have applied it yet.
+        // The feature level may have been raised in an entry that this server has not applied yet.
         let read = self.read_linearizable(deadline).await.map_err(|error| match error {
             ReadError::NoLeader | ReadError::Lagging { .. } => ProposeError::NoLeader,
             ReadError::Overloaded => ProposeError::Overloaded,
@@ -161,27 +165,28 @@ impl Replica {
         Ok(refused.map(|refused| Proposed { index: read.index, outcome: Outcome::Rejected(refused) }))
     }
 
-    /// The last published state. It is consistent in itself, and may be behind.
+    /// Returns the latest published state. It is internally consistent but may be stale.
     pub fn state(&self) -> Arc<AppliedState> {
         self.core.published.current()
     }
 
-    /// The log's time now.
+    /// Returns the current cluster time.
     pub fn log_time(&self) -> Timestamp {
         self.state().log_time()
     }
 
-    /// Asks every voter for its clock.
+    /// Polls the wall clock of every voter.
     pub async fn voters_clocks(&self) -> VotersClocks {
         self.core.voters.read_clocks().await.summary()
     }
 
-    /// A state that is at least as new as every outcome that anybody had before the call, and knows what time it is.
+    /// Returns a state that reflects every write completed before this call, and whose cluster time is current.
     pub async fn read_linearizable(&self, deadline: Instant) -> Result<Arc<AppliedState>, ReadError> {
         self.core.reader.read(&self.core.published, deadline).await
     }
 
-    /// Waits until `key` has changed after `after`; at the deadline the state is as it is.
+    /// Waits until `key` has been modified at a revision later than `after`, or until the deadline. Returns the current
+    /// state in both cases.
     pub async fn wait_for(
         &self,
         key: WatchKey,
@@ -191,102 +196,111 @@ impl Replica {
         self.core.published.wait_key(key, after, deadline).await
     }
 
-    /// Tells what changes in the state from now on: for whoever follows more of it than one waiter each should be.
+    /// Subscribes to future state changes. Use it instead of one `wait_for` call per key when watching many keys.
     pub fn changes(&self) -> Changes {
         self.core.published.changes()
     }
 
-    /// Waits until entry `index` is applied here; `None` at the deadline.
+    /// Waits until this server has applied log entry `index`. Returns `None` if the deadline passes first.
     pub async fn wait_index(&self, index: u64, deadline: Instant) -> Option<Arc<AppliedState>> {
         self.core.published.wait_index(index, deadline).await
     }
 
-    /// This server's id.
+    /// Returns this server's node ID.
     pub fn node(&self) -> NodeId {
         self.core.identity.node
     }
 
-    /// The highest feature level that this server reads and decides.
+    /// Returns the highest feature level that this server can decode and apply.
     pub fn supports(&self) -> FeatureLevel {
         self.core.supports
     }
 
-    /// Who leads, who belongs to the cluster, and each change of that.
+    /// Subscribes to the current leader and membership.
     pub fn subscribe(&self) -> watch::Receiver<Leadership> {
         self.core.leadership.clone()
     }
 
-    /// The leader, unless it has fallen silent; on the leader itself, unless a majority has.
+    /// Returns the leader if it has contacted this server recently. On the leader, returns its own ID if a quorum has
+    /// responded recently.
     pub fn heard_leader(&self) -> Option<NodeId> {
         self.core.heard_leader(&self.core.raft.metrics().borrow_watched())
     }
 
-    /// Everything about this replica, now.
+    /// Returns the replica's current status.
     pub fn status(&self) -> Status {
         self.core.status()
     }
 
-    /// The commands that follow this server's state in its log. They are hints: only a leader can tell whether they were committed.
+    /// Returns the commands that are in this server's log but not yet applied. Treat them as hints, because only a
+    /// leader can tell whether they are committed.
     pub fn unapplied(&self) -> Vec<Command> {
         let entries = self.core.log.after(self.state().index, UNAPPLIED_MAX).into_iter();
         let decoded = entries.filter_map(|entry| match entry.payload {
-            // One that cannot be read ends the server when it is applied, with the reason.
+            // Skip an entry that cannot be decoded. Applying it later exits the process with the error.
             EntryPayload::Normal(commands) => stored::decode::<Entry>(Kind::Commands, &commands.0).ok(),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         });
         decoded.flat_map(|entry| entry.proposals).map(|proposal| proposal.command).collect()
     }
 
-    /// Why this server takes no part: it runs from an old copy of its data directory, or one of the others does. `None`: it does.
+    /// Returns the reason why this server is excluded from the cluster, or `None` if it is not. A server is excluded if
+    /// it runs from a stale copy of its data directory, or if its log or state conflicts with that of the others.
     pub fn refusal(&self) -> Option<String> {
         self.core.starts.refusal()
     }
 
-    /// The other servers that take no part, as far as this one knows, with the reason and what to do.
+    /// Returns the other servers that are known to be excluded from the cluster, each with the reason and recovery
+    /// instructions.
     pub fn refused(&self) -> BTreeMap<NodeId, String> {
         self.core.starts.refused()
     }
 
-    /// What is wrong where the states of the servers differ and no majority says which of them is right.
+    /// Returns an error message if the servers' states have diverged and no majority shows which state is correct.
     pub fn differing(&self) -> Option<String> {
         self.core.starts.differing()
     }
 
-    /// Why something that this server has acknowledged may be gone when its machine loses power, and what to do; `None`: nothing is.
+    /// Returns a warning with advice if acknowledged data could be lost on power failure, or `None` if the storage is
+    /// safe.
     pub fn weakness(&self) -> Option<&str> {
         self.core.log.weakness()
     }
 
-    /// Says whether this server's disk has room for new records: empty, or what it lacks and how to help, for every server's status.
+    /// Reports this server's disk space shortage to all servers, which show it in their status. `lack` describes the
+    /// shortage, or is empty if there is enough space for new records.
     pub fn tell_lack(&self, lack: String) {
         if self.core.starts.room.hear(self.node(), lack) {
             self.core.starts.has_news();
         }
     }
 
-    /// Why new records are refused; `None`: the disks of a majority have room for them.
+    /// Returns the reason why new records are rejected, or `None` if a majority of the voters has enough disk space.
     pub fn lack(&self) -> Option<String> {
         let applied = self.state();
         let name = |node| applied.state.member(node).map_or_else(|| node.to_string(), |member| member.name.to_string());
         self.core.starts.room.refusal(&self.core.leadership.borrow().membership.voters, name)
     }
 
-    /// The size of the newest snapshot: the next one needs as much beside it.
+    /// Returns the size of the newest snapshot in bytes. Writing the next snapshot needs about that much additional
+    /// disk space.
     pub fn snapshot_bytes(&self) -> u64 {
         self.core.snapshots.current_bytes()
     }
 
-    /// The servers whose disks have no room for new records, and what each lacks.
+    /// Returns the servers that have too little disk space for new records, each with a description of the shortage.
     pub fn lacking(&self) -> BTreeMap<NodeId, String> {
         self.core.starts.room.lacking()
     }
 
-    /// The service for the Raft port. Each request's extensions must hold the connection's [`crate::PeerServer`].
+    /// Returns the gRPC service for the Raft port. Each request's extensions must hold the connection's
+    /// [`crate::PeerServer`].
     pub fn service(&self) -> RaftServer<RpcService> {
         RpcService::server(self.core.clone(), self.core.directory.clone())
     }
 
-    /// Adds a server that takes entries and has no vote; success too if it is one at this address.
+    /// Adds a server as a learner (non-voting member). Succeeds without a change if it is already a member at this
+    /// address.
     pub async fn add_learner(
         &self,
         node: NodeId,
@@ -298,7 +312,7 @@ impl Replica {
         self.change(membership::add_learner(&view, node, address.to_owned())?, expected, deadline).await
     }
 
-    /// Gives a learner a vote; success too if it has one.
+    /// Promotes a learner to a voter. Succeeds without a change if it is already a voter.
     pub async fn promote(
         &self,
         node: NodeId,
@@ -308,17 +322,18 @@ impl Replica {
         self.change(membership::promote(&self.membership(expected)?, node)?, expected, deadline).await
     }
 
-    /// Removes a voter or learner; success too if there is no such member.
+    /// Removes a voter or learner. Succeeds without a change if it is not a member.
     pub async fn remove(&self, node: NodeId, expected: MembershipId, deadline: Instant) -> Result<(), MembershipError> {
         self.change(membership::remove(&self.membership(expected)?, node)?, expected, deadline).await
     }
 
-    /// Finishes a change of voters that a leader began and did not end; success too if there is none.
+    /// Completes a joint-consensus membership change that a leader left unfinished. Succeeds without a change if there
+    /// is none.
     pub async fn finish_joint(&self, expected: MembershipId, deadline: Instant) -> Result<(), MembershipError> {
         self.change(membership::finish_joint(&self.membership(expected)?), expected, deadline).await
     }
 
-    /// Changes where a member is reached.
+    /// Changes a member's address.
     pub async fn set_address(
         &self,
         node: NodeId,
@@ -330,7 +345,7 @@ impl Replica {
         self.change(membership::set_address(&view, node, address.to_owned())?, expected, deadline).await
     }
 
-    /// Hands leadership to a voter, and waits until another server leads.
+    /// Transfers leadership to the voter `to`, and waits until another server is the leader.
     pub async fn transfer_leadership(&self, to: NodeId, deadline: Instant) -> Result<(), MembershipError> {
         let mut leadership = self.subscribe();
         loop {
@@ -339,7 +354,7 @@ impl Replica {
                 return Err(MembershipError::NotLeader { leader: now.leader });
             }
             if !now.membership.voters.contains(&to) {
-                return Err(MembershipError::Refused { reason: format!("server {to} has no vote") });
+                return Err(MembershipError::Refused { reason: format!("server {to} is not a voter") });
             }
             if to == self.node() {
                 return Ok(());
@@ -349,21 +364,21 @@ impl Replica {
             match timeout_at(deadline.min(Instant::now() + TRANSFER_AGAIN), gone).await {
                 Ok(gone) => return gone.map(drop).map_err(|_| MembershipError::Stopped),
                 Err(_) if Instant::now() >= deadline => return Err(MembershipError::OutcomeUnknown),
-                // The message was lost, or this server lost and regained leadership meanwhile.
+                // Retry: the transfer request was lost, or this server lost and regained leadership in the meantime.
                 Err(_) => {}
             }
         }
     }
 
-    /// Makes a snapshot soon.
+    /// Triggers a snapshot without waiting for it to finish.
     pub async fn snapshot_now(&self) -> Result<(), MembershipError> {
         self.core.raft.trigger().snapshot().await.map_err(|_| MembershipError::Stopped)
     }
 
-    /// Stops cleanly: nothing is lost, and the high-water file is current. Proposals that wait are told.
+    /// Shuts down cleanly: flushes the log and updates the high-water file. Pending proposals fail with an error.
     pub async fn shutdown(&self) {
         if let Err(error) = self.core.raft.shutdown().await {
-            tracing::warn!(%error, "openraft ended badly");
+            tracing::warn!(%error, "openraft did not shut down cleanly");
         }
         let mut tasks = std::mem::take(&mut *self.core.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
@@ -393,7 +408,7 @@ impl Replica {
 }
 
 impl Core {
-    /// Proposes a command that `peer` forwarded.
+    /// Proposes a command that `peer` forwarded to this server.
     pub(crate) async fn propose_forwarded(
         &self,
         peer: NodeId,
@@ -403,19 +418,20 @@ impl Core {
         self.proposer.propose(command, peer, true, deadline).await
     }
 
-    /// The datacenter's feature level, as far as entries are applied here.
+    /// Returns the datacenter's feature level according to this server's applied state.
     pub(crate) fn level(&self) -> FeatureLevel {
         self.published.current().state.feature_level()
     }
 
-    /// The first entry of a leader's message that is another one here, where it is committed: its log is of another history, and
-    /// openraft would take it for the same.
+    /// Returns the first index at which `append` conflicts with an entry that is committed on this server. A conflict
+    /// means that the two logs have diverged, which openraft would not detect.
     pub(crate) fn contradicted(&self, append: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
         let applied = self.published.current().index;
         let ids = append.prev_log_id.iter().copied().chain(append.entries.iter().map(|entry| entry.log_id));
         let mut committed = ids.take_while(|id| id.index <= applied);
         let other = committed.find(|id| self.log.id_at(id.index).is_some_and(|found| found != *id))?;
-        // Who leads an earlier term may have lost what it had not committed, and hears of the later term in the answer.
+        // A leader from an earlier term may hold uncommitted entries that were since overwritten, which is not
+        // divergence. The response informs it of the newer term.
         let is_current = self.log.vote().is_none_or(|vote| append.vote >= vote);
         is_current.then_some(other.index)
     }
@@ -426,7 +442,7 @@ impl Core {
         async move { while leadership.changed().await.is_ok() {} }
     }
 
-    /// An index to read at, if this server leads and its clock has begun.
+    /// Returns a read index, or `None` unless this server is the leader and its leader clock has started.
     pub(crate) async fn local_read_index(&self) -> Option<u64> {
         if !self.leadership.borrow().is_ready_leader() {
             return None;
@@ -434,7 +450,8 @@ impl Core {
         read_index(&self.raft).await
     }
 
-    /// The leader, unless it has fallen silent; on the leader itself, unless a majority has.
+    /// Returns the leader if it has contacted this server recently. On the leader, returns its own ID if a quorum has
+    /// responded recently.
     fn heard_leader(&self, metrics: &Metrics) -> Option<NodeId> {
         let leader = metrics.current_leader.map(NodeId)?;
         let silence = match leader.0 == metrics.id {
@@ -451,7 +468,7 @@ impl Core {
         let metrics = receiver.borrow_watched();
         let index = |id: &Option<crate::type_config::LogId>| id.as_ref().map(|id| id.index);
         let applied = self.published.current().index;
-        // The metrics may be a moment older: what is applied is in the log, and committed.
+        // openraft's metrics may lag slightly. An applied entry is always in the log and committed.
         let at_least_applied = |found: Option<u64>| found.max(Some(applied).filter(|applied| *applied > 0));
         Status {
             leadership: leadership_of(&metrics, clock),
@@ -472,9 +489,9 @@ impl Core {
     }
 }
 
-/// Lets a majority confirm that this server leads; the index that a read must then have applied.
+/// Confirms this server's leadership with a quorum. Returns the index that must be applied before a linearizable read.
 pub(crate) async fn read_index(raft: &Raft) -> Option<u64> {
     let read = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
-    let read = read.inspect_err(|error| tracing::debug!(%error, "leadership is not confirmed"));
+    let read = read.inspect_err(|error| tracing::debug!(%error, "cannot confirm leadership for a consistent read"));
     read.ok().map(|read| read.read_log_id().index())
 }

@@ -1,5 +1,5 @@
-//! The runtime that openraft runs on: tokio with randomness from a seed, so that a simulation can replay every election.
-//! The numbers come from one counter of the process: they can be drawn in any task, also in those of the network server.
+//! The async runtime for openraft: tokio with seeded randomness, so that a simulation can replay every election. Seeds
+//! come from one process-wide counter, so any task can draw them, including those of the network server.
 
 use std::{
     future::Future,
@@ -12,14 +12,15 @@ use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use rand::{SeedableRng, rngs::StdRng};
 
-/// Where the next generator's seed comes from.
+/// The counter from which the next random number generator's seed is derived.
 static SEED: AtomicU64 = AtomicU64::new(0);
 
-/// The golden ratio's bits, the step of SplitMix64 (Steele, Lea, Flood 2014): every seed of a run is another one.
+/// The SplitMix64 increment, derived from the golden ratio (Steele, Lea, Flood 2014). It makes every seed in a run
+/// distinct.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Mixes `seed` into the process's randomness of timers. Call it before a replica is opened, with entropy in production and with
-/// the run's seed in a simulation (one run in a process).
+/// Mixes `seed` into the process-wide randomness for timers. Call it before opening a replica. Production passes real
+/// entropy, and a simulation passes the run's seed (one run per process).
 pub fn seed(seed: u64) {
     SEED.fetch_xor(mix(seed), Ordering::Relaxed);
 }
@@ -96,13 +97,13 @@ impl AsyncRuntime for Runtime {
         self.0.block_on(future)
     }
 
-    /// Not used by openraft; it refuses, because the simulator cannot schedule a thread.
+    /// Always fails, because the simulator cannot schedule a blocking thread. openraft does not call it.
     async fn spawn_blocking<F, T>(_work: F) -> Result<T, io::Error>
     where
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "blocking work runs on the workers port"))
+        Err(io::Error::new(io::ErrorKind::Unsupported, "spawn_blocking is not supported; use the `Workers` trait for blocking work"))
     }
 }
 
@@ -112,7 +113,8 @@ mod tests {
 
     #[test]
     fn openraft_s_own_runtime_suite_passes() {
-        // The suite allows its sleeps 10 to 20 ms of real time, which a machine that stalls exceeds now and then.
+        // openraft's test suite allows sleeps a tolerance of 10 to 20 ms of real time, which a stalled machine
+        // occasionally exceeds.
         let passes = |_| std::panic::catch_unwind(openraft_rt::testing::Suite::<Runtime>::test_all).is_ok();
         assert!((0..3).any(passes), "it failed three times");
     }

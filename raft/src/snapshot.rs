@@ -1,5 +1,5 @@
-//! Snapshots as plain files: written on a worker from a version of the state that no entry changes any more, and there whole or
-//! not at all.
+//! Stores Raft snapshots as plain files. A worker thread writes each snapshot atomically from an immutable version of
+//! the state.
 
 mod file;
 
@@ -19,25 +19,26 @@ use crate::{
     type_config::{SnapshotMeta, TypeConfig},
 };
 
-/// How many snapshots are kept: the current one, and the one before it for an operator to look at.
+/// Number of snapshots to retain: the current one, and the previous one for operators to inspect.
 const KEPT: usize = 2;
-/// What the names of snapshot files begin with.
+/// File name prefix of snapshots.
 const PREFIX: &str = "snapshot-";
-/// The pieces of a snapshot between the worker and the network: enough that neither waits for each other's small pauses.
+/// Number of snapshot chunks buffered between the worker thread and the network. It is enough to absorb short stalls on
+/// either side.
 const PIECES_QUEUED_MAX: usize = 8;
 
-/// openraft's snapshot with our data.
+/// openraft's snapshot type with carrack's snapshot data.
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
-/// What openraft carries from one of our calls to another.
+/// The snapshot handle that openraft passes between the network layer and the state machine.
 pub(crate) enum SnapshotData {
-    /// A file that is there.
+    /// A snapshot file on disk.
     Stored(StoredSnapshot),
-    /// Received and verified, and not yet named.
+    /// A snapshot that has been received and verified, but whose file is not yet committed.
     Received(Box<Received>),
 }
 
-/// A file of a store.
+/// A reference to a snapshot file on disk.
 #[derive(Clone)]
 pub(crate) struct StoredSnapshot {
     files: Arc<dyn Files>,
@@ -45,7 +46,7 @@ pub(crate) struct StoredSnapshot {
     pub(crate) bytes: u64,
 }
 
-/// A snapshot that came from the leader.
+/// A verified snapshot received from the leader.
 pub(crate) struct Received {
     pub(crate) meta: SnapshotMeta,
     pub(crate) state: State,
@@ -53,12 +54,12 @@ pub(crate) struct Received {
     bytes: u64,
 }
 
-/// A file in pieces, in order.
+/// The chunks of a snapshot file, in order.
 pub(crate) type Pieces = mpsc::Receiver<io::Result<Vec<u8>>>;
-/// Where a snapshot that is received goes, and where it comes out.
+/// The channels for receiving a snapshot: a sender for its chunks, and a receiver for the verified result.
 pub(crate) type Receiving = (mpsc::Sender<Vec<u8>>, oneshot::Receiver<Result<Received, SnapshotError>>);
 
-/// The snapshots of one store.
+/// The snapshot files of one server.
 #[derive(Clone)]
 pub(crate) struct Snapshots {
     files: Arc<dyn Files>,
@@ -67,7 +68,7 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Finds the newest snapshot and reads all of it.
+    /// Opens the snapshot store and loads the newest snapshot, if there is one.
     pub(crate) async fn open(
         files: Arc<dyn Files>,
         workers: Arc<dyn Workers>,
@@ -80,20 +81,20 @@ impl Snapshots {
         Ok((snapshots, Some((meta, state))))
     }
 
-    /// The snapshot that a follower would get now.
+    /// Returns the current snapshot, which is the one sent to followers.
     pub(crate) fn current(&self) -> Option<Snapshot> {
         let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let current = current.as_ref();
         current.map(|(meta, stored)| Snapshot { meta: meta.clone(), snapshot: SnapshotData::Stored(stored.clone()) })
     }
 
-    /// The size of that one; 0: there is none.
+    /// Returns the size of the current snapshot in bytes, or 0 if there is none.
     pub(crate) fn current_bytes(&self) -> u64 {
         let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         current.as_ref().map_or(0, |(_, stored)| stored.bytes)
     }
 
-    /// Reads a file again; one of another store becomes one of this.
+    /// Loads a snapshot file. A snapshot from another store is also written to this store.
     pub(crate) async fn load(&self, stored: StoredSnapshot) -> Result<(SnapshotMeta, State), SnapshotError> {
         let is_ours = Arc::ptr_eq(&stored.files, &self.files);
         let loaded = self.on_worker("raft-snapshot", move || load(&*stored.files, &stored.name)).await??;
@@ -104,7 +105,7 @@ impl Snapshots {
         Ok((meta, state))
     }
 
-    /// Gives a received snapshot its name, durably, and makes it the current one.
+    /// Durably commits the file of a received snapshot and makes it the current snapshot.
     pub(crate) async fn keep(&self, received: Received) -> Result<(SnapshotMeta, State), SnapshotError> {
         let Received { meta, state, file, bytes } = received;
         let (name, files) = (name_of(&meta), self.files.clone());
@@ -117,7 +118,7 @@ impl Snapshots {
         Ok((meta, state))
     }
 
-    /// The pieces of a file, in order.
+    /// Streams a snapshot file in chunks.
     pub(crate) fn pieces(&self, stored: StoredSnapshot) -> Result<Pieces, SnapshotError> {
         let (pieces, queue) = mpsc::channel(PIECES_QUEUED_MAX);
         let work = async move {
@@ -138,7 +139,8 @@ impl Snapshots {
         Ok(queue)
     }
 
-    /// Takes the pieces of a file, writes and verifies them; the result comes when the sender of pieces is dropped.
+    /// Starts a worker that writes and verifies the chunks of an incoming snapshot. The result is sent once the chunk
+    /// sender is dropped.
     pub(crate) fn receive(&self, meta: SnapshotMeta) -> Result<Receiving, SnapshotError> {
         let (pieces, mut queue) = mpsc::channel::<Vec<u8>>(PIECES_QUEUED_MAX);
         let (done, received) = oneshot::channel();
@@ -157,14 +159,14 @@ impl Snapshots {
                 let file = file.ok_or(SnapshotError::Empty)?;
                 if found == meta { Ok(Received { meta, state, file, bytes }) } else { Err(SnapshotError::OtherMeta) }
             });
-            // The network gave up: the file goes with its value.
+            // If the transfer was cancelled, dropping the result deletes the temporary file.
             drop(done.send(received));
         };
         self.workers.run("raft-snapshot", Box::pin(work)).map_err(SnapshotError::Io)?;
         Ok((pieces, received))
     }
 
-    /// A builder for this version of the state.
+    /// Returns a builder that writes a snapshot of `state`.
     pub(crate) fn builder(&self, meta: SnapshotMeta, state: State) -> Builder {
         Builder { snapshots: self.clone(), meta, state }
     }
@@ -172,7 +174,7 @@ impl Snapshots {
     fn set_current(&self, meta: &SnapshotMeta, name: String, bytes: u64) -> StoredSnapshot {
         let stored = StoredSnapshot { files: self.files.clone(), name, bytes };
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        // A build that ends after a newer snapshot was installed does not take its place.
+        // A snapshot build that finishes after a newer snapshot was installed must not replace the newer one.
         if current.as_ref().is_none_or(|(old, _)| old.last_log_id <= meta.last_log_id) {
             *current = Some((meta.clone(), stored.clone()));
         }
@@ -185,7 +187,7 @@ impl Snapshots {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SnapshotError> {
         let (done, result) = oneshot::channel();
-        // The caller may be gone; then nobody wants the result.
+        // The caller may have been cancelled, in which case the result is not needed.
         let work = async move { drop(done.send(work())) };
         self.workers.run(name, Box::pin(work)).map_err(SnapshotError::Io)?;
         result.await.map_err(|_| SnapshotError::WorkerGone)
@@ -225,7 +227,7 @@ impl Builder {
     }
 }
 
-/// The name sorts by index.
+/// Returns the snapshot's file name. Names sort by log index.
 fn name_of(meta: &SnapshotMeta) -> String {
     let (index, term) = meta.last_log_id.map_or((0, 0), |last| (last.index, last.leader_id.term));
     format!("{PREFIX}{index:020}-{term}")
@@ -242,7 +244,7 @@ fn delete_old(files: &dyn Files) -> Result<(), SnapshotError> {
     names[..old].iter().try_for_each(|name| files.remove(name).map_err(SnapshotError::Io))
 }
 
-/// A snapshot that was read from its file.
+/// A snapshot loaded from its file.
 #[derive(Debug)]
 struct Loaded {
     meta: SnapshotMeta,

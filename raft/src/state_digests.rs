@@ -1,5 +1,8 @@
-//! One digest of the state each minute, at the same entry on every server, and what the others have there: two states at one entry are
-//! a defect, or an old copy that nobody noticed, and only a majority says which of them is right.
+//! Detects state divergence between servers. Once a minute, every server computes a digest of its state at the same log
+//! index and compares it with the digests of the others.
+//!
+//! Different states at one index indicate a bug or an undetected stale copy of a data directory. Only a majority can
+//! determine which state is correct.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,39 +20,40 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::{incarnations::Starts, ports::Workers};
 
-/// The entries of which digests are kept: who is behind by some minutes is compared too.
+/// Number of log indexes for which digests are retained, so that a server that lags by a few minutes can still be
+/// compared.
 const KEPT: usize = 5;
 
-/// What differs at one entry.
+/// A mismatch between the servers' state digests at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Differing {
-    /// The entry.
     pub(crate) index: u64,
-    /// Who does not have what a majority has. Empty: no majority has one state.
+    /// The servers whose state differs from the majority's. Empty if no majority has the same state.
     pub(crate) odd: BTreeSet<NodeId>,
-    /// Who has told its digest there.
+    /// The servers that have reported a digest for this index.
     pub(crate) compared: BTreeSet<NodeId>,
 }
 
 type ByNode = BTreeMap<NodeId, Digest>;
 
-/// The digests of this server and of the others.
+/// The recent state digests of this server and its peers.
 pub(crate) struct Digests {
     me: NodeId,
     every: Duration,
-    /// The state of which the next digest is made.
+    /// The log index and state for which the next digest is to be computed.
     taken: Mutex<Option<(u64, State)>>,
     is_taken: Notify,
     known: Mutex<BTreeMap<u64, ByNode>>,
 }
 
 impl Digests {
-    /// Compares after each `every` of the log's time.
+    /// Creates a tracker that takes one digest per interval `every` of cluster time.
     pub(crate) fn new(me: NodeId, every: Duration) -> Self {
         Self { me, every, taken: Mutex::default(), is_taken: Notify::new(), known: Mutex::default() }
     }
 
-    /// An entry was applied; `before`: the log's time before it.
+    /// Schedules a digest if applying log entry `index` started a new interval. `before` is the cluster time before
+    /// that entry.
     pub(crate) fn applied(&self, index: u64, before: Timestamp, after: &State) {
         let period = |time: Timestamp| u128::from(time.0) / self.every.as_millis().max(1);
         if period(before) != period(after.now()) {
@@ -58,32 +62,32 @@ impl Digests {
         }
     }
 
-    /// This server's own digests, by their entries.
+    /// Returns this server's digests, by log index.
     pub(crate) fn own(&self) -> BTreeMap<u64, Digest> {
         let known = lock(&self.known);
         known.iter().filter_map(|(index, digests)| Some((*index, *digests.get(&self.me)?))).collect()
     }
 
-    /// Another server tells its own.
+    /// Records the digests that another server reported.
     pub(crate) fn hear(&self, from: NodeId, told: impl IntoIterator<Item = (u64, Digest)>) {
         told.into_iter().take(KEPT).for_each(|(index, digest)| self.note(from, index, digest));
     }
 
-    /// The newest entry at which states differ.
+    /// Returns the divergence at the latest log index where the digests differ, if any.
     pub(crate) fn differing(&self, voters: &BTreeSet<NodeId>) -> Option<Differing> {
         lock(&self.known).iter().rev().find_map(|(index, digests)| compare(*index, digests, voters))
     }
 
-    /// Makes digests beside the async tasks, as long as the replica runs.
+    /// Computes the scheduled digests on a worker thread until the replica stops.
     pub(crate) async fn run(self: Arc<Self>, workers: Arc<dyn Workers>, starts: Arc<Starts>) {
         loop {
             self.is_taken.notified().await;
             let Some((index, state)) = lock(&self.taken).take() else { continue };
             let (done, digest) = oneshot::channel();
-            // The replica may be gone.
+            // The replica may have stopped, in which case the result is not needed.
             let work = async move { drop(done.send(summary_digest(&state))) };
             if let Err(error) = workers.run("raft-digest", Box::pin(work)) {
-                tracing::warn!(%error, "the state is not compared with the others'");
+                tracing::warn!(%error, "cannot start the state digest worker; skipping this comparison with the other servers");
                 continue;
             }
             match digest.await {
@@ -91,7 +95,7 @@ impl Digests {
                     self.note(self.me, index, digest);
                     starts.has_news();
                 }
-                Ok(Err(error)) => tracing::error!(index, %error, "the state has no digest"),
+                Ok(Err(error)) => tracing::error!(index, %error, "cannot compute the state digest"),
                 Err(_) => return,
             }
         }
@@ -107,7 +111,7 @@ impl Digests {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each change is one operation on a map or an option.
+    // Lock poisoning is harmless: each update is a single operation on a map or an `Option`.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -143,7 +147,7 @@ mod tests {
         assert_eq!(differing([(1, 1), (2, 1), (3, 1), (4, 1)]), None);
         assert_eq!(differing([(1, 1)]), None);
         assert_eq!(differing([(1, 1), (2, 2), (3, 1)]).unwrap().odd, nodes([2]));
-        // One without a vote is odd too, and counts for nobody.
+        // A learner can also diverge, but it does not count toward any majority.
         assert_eq!(differing([(1, 1), (2, 1), (4, 2), (5, 2)]).unwrap().odd, nodes([4, 5]));
         assert_eq!(differing([(1, 1), (2, 2), (4, 2)]).unwrap().odd, nodes([]));
         assert_eq!(differing([(1, 1), (2, 2), (3, 3)]).unwrap().odd, nodes([]));

@@ -1,5 +1,6 @@
-//! openraft's state machine: it decodes entries, lets the state decide, publishes one version for a whole group of entries, and
-//! only then answers who waits for them: whoever has an answer finds its effect in the published state.
+//! openraft's state machine. It decodes and applies a batch of log entries, publishes one new version of the state, and
+//! only then responds to the proposers. A caller that receives an outcome therefore sees its effect in the published
+//! state.
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -25,10 +26,9 @@ use crate::{
     type_config::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
 };
 
-/// The state machine.
 pub(crate) struct StateMachine {
     state: State,
-    /// The highest feature level that this server decides.
+    /// The highest feature level that this server can apply.
     supports: FeatureLevel,
     last: Option<LogId>,
     membership: StoredMembership,
@@ -40,7 +40,7 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// The state machine at its snapshot, or at the beginning.
+    /// Creates the state machine from a snapshot, or with an empty state if there is none.
     pub(crate) fn new(
         loaded: Option<(SnapshotMeta, State)>,
         supports: FeatureLevel,
@@ -59,7 +59,7 @@ impl StateMachine {
         Self { state, supports, last, membership, published, snapshots, digests, observer, fatal }
     }
 
-    /// Where versions of the state appear.
+    /// Returns the publisher through which readers access the applied state.
     pub(crate) fn published(&self) -> Arc<Published> {
         self.published.clone()
     }
@@ -74,11 +74,11 @@ impl StateMachine {
             }
             EntryPayload::Normal(commands) => {
                 let commands: Commands = stored::decode(Kind::Commands, &commands.0).map_err(|error| {
-                    (self.fatal)(&format!("entry {} cannot be applied: {error}", log_id.index));
+                    (self.fatal)(&format!("Raft log entry {} cannot be applied: {error}", log_id.index));
                     io::Error::new(io::ErrorKind::InvalidData, error)
                 })?;
                 let needs = commands.proposals.iter().map(|proposal| proposal.command.level()).max();
-                self.check_level(&format!("entry {}", log_id.index), needs.unwrap_or(levels::FIRST))?;
+                self.check_level(&format!("Raft log entry {}", log_id.index), needs.unwrap_or(levels::FIRST))?;
                 let before = self.state.now();
                 let mut applied = self.state.apply(log_id.index, &commands);
                 self.digests.applied(log_id.index, before, &self.state);
@@ -94,14 +94,15 @@ impl StateMachine {
         Ok(outcomes)
     }
 
-    /// Ends the process where a newer release is needed: what this one would decide from here on, the others would not.
+    /// Exits the process if `needs` is above this server's feature level. Continuing would make its state diverge from
+    /// that of the other servers.
     fn check_level(&self, what: &str, needs: FeatureLevel) -> Result<(), io::Error> {
         if needs <= self.supports {
             return Ok(());
         }
         let supports = self.supports;
         let text =
-            format!("{what} needs feature level {needs}, and this carrack supports {supports}: start a newer one");
+            format!("{what} needs feature level {needs}, but this carrack release only supports level {supports}: start a newer one");
         (self.fatal)(&text);
         Err(io::Error::other(text))
     }
@@ -135,7 +136,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let Some(responder) = responder {
                 answers.push((responder, Answer { outcomes }));
             }
-            // A server that catches up must not keep heartbeats from this thread.
+            // Yield regularly, so that catching up on a long log does not starve heartbeat handling on this thread.
             tokio::task::consume_budget().await;
         }
         self.publish(Some(&touched));
@@ -157,7 +158,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         let (found, state) = loaded.map_err(io::Error::other)?;
         if found != *meta {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is not the one to be installed"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot does not match the metadata of the snapshot being installed"));
         }
         self.check_level("the leader's snapshot", state.feature_level())?;
         self.state = state;

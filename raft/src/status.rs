@@ -1,4 +1,4 @@
-//! What a replica tells about itself.
+//! The status that a replica reports: role, leader, membership and replication progress.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,45 +14,44 @@ use crate::{
     type_config::{LogId, StoredMembership, TypeConfig},
 };
 
-/// What a server does in its cluster.
+/// A server's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It takes entries but has no vote.
+    /// Replicates the log but does not vote.
     Learner,
-    /// It follows a leader, or waits for one.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// It asks for votes.
+    /// Requests votes in an election.
     Candidate,
-    /// It leads.
     Leader,
-    /// It has stopped.
+    /// Raft has shut down or failed.
     Stopped,
 }
 
-/// Who leads, and who belongs to the cluster.
+/// One server's view of the current leader and membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// This server.
+    /// This server's node ID.
     pub node: NodeId,
-    /// What it does.
+    /// This server's Raft role.
     pub role: Role,
-    /// The term that it knows.
+    /// The current term, as known to this server.
     pub term: u64,
-    /// Who leads, as far as it knows.
+    /// The current leader, if this server knows one.
     pub leader: Option<NodeId>,
-    /// The members.
     pub membership: MembershipView,
-    /// The leader's clock, on the leader.
+    /// The status of the leader clock. It is meaningful only on the leader.
     pub clock: ClockStatus,
 }
 
 impl Leadership {
-    /// Whether this server leads and admits commands.
+    /// Returns `true` if this server is the leader and accepts commands.
     pub fn is_ready_leader(&self) -> bool {
         self.role == Role::Leader && self.clock.is_ready
     }
 
-    /// Whether it is what the metrics say: they change with each entry, who leads and belongs does seldom. A membership is that of its id.
+    /// Returns `true` if this value still matches `metrics` and `clock`. The metrics change with every entry, but
+    /// leader and membership rarely do. Memberships are compared by ID.
     pub(crate) fn is_of(&self, metrics: &Metrics, clock: ClockStatus) -> bool {
         self.role == role_of(metrics)
             && self.term == metrics.current_term
@@ -61,37 +60,36 @@ impl Leadership {
             && self.clock == clock
     }
 
-    /// The other server that leads, with its address.
+    /// Returns the leader's node ID and address, if another server is the leader.
     pub(crate) fn leader_and_address(&self) -> Option<(u64, String)> {
         let leader = self.leader.filter(|leader| *leader != self.node)?;
         Some((leader.0, self.membership.addresses.get(&leader)?.clone()))
     }
 }
 
-/// The point in the log at which a membership was set: changes name it, so that they never follow one that nobody saw. A later one is
-/// greater.
+/// The ID of the log entry that set a membership. Later memberships have greater IDs. A membership change names the ID
+/// that it expects, so it never applies to a membership that the caller has not seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MembershipId(pub(crate) Option<LogId>);
 
 impl MembershipId {
-    /// The index of the entry that set it; `None` before the first.
+    /// Returns the index of the log entry that set the membership, or `None` before the first membership.
     pub fn index(&self) -> Option<u64> {
         self.0.map(|id| id.index)
     }
 }
 
-/// The members of the cluster.
+/// The Raft membership of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipView {
-    /// Which membership.
     pub id: MembershipId,
-    /// Who votes; in a joint configuration all of both sets.
+    /// The voting members. During joint consensus, this is the union of both voter sets.
     pub voters: BTreeSet<NodeId>,
-    /// Who does not.
+    /// The non-voting members.
     pub learners: BTreeSet<NodeId>,
-    /// Where each is reached, as far as the log says.
+    /// Each member's address, as recorded in the Raft log.
     pub addresses: BTreeMap<NodeId, String>,
-    /// A change of voters has begun and must be finished.
+    /// Whether the cluster is in joint consensus, meaning that a change of voters still has to be completed.
     pub is_joint: bool,
 }
 
@@ -108,54 +106,54 @@ impl MembershipView {
     }
 }
 
-/// How far a follower is.
+/// A follower's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replication {
-    /// The last entry that it has.
+    /// Index of the last entry known to be replicated to the follower.
     pub matched: Option<u64>,
-    /// How many entries it lacks.
+    /// Number of entries that the follower lacks.
     pub behind: u64,
-    /// How long ago the last message was sent that it answered.
+    /// Time since the leader sent the last message that the follower acknowledged.
     pub answered: Option<Duration>,
 }
 
 impl Replication {
-    /// How many entries it lacks, once anything is known of its log.
+    /// Returns the number of entries that the follower lacks, or `None` if its log position is not known yet.
     pub fn lag(&self) -> Option<u64> {
         self.matched.map(|_| self.behind)
     }
 }
 
-/// Everything that a replica tells about itself, at one moment.
+/// The status of a replica at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Who leads.
     pub leadership: Leadership,
-    /// The last entry of the log.
+    /// Index of the last log entry.
     pub last_log: Option<u64>,
-    /// The last entry that is known to be committed.
+    /// Index of the last entry known to be committed.
     pub committed: Option<u64>,
-    /// The last entry in the published state.
+    /// Index of the last entry in the published state.
     pub applied: u64,
-    /// The last entry in the newest snapshot.
+    /// Index of the last entry in the newest snapshot.
     pub snapshot: Option<u64>,
-    /// The last entry that was deleted from the front of the log.
+    /// Index of the last entry purged from the start of the log.
     pub purged: Option<u64>,
-    /// On the leader: the others.
+    /// The replication progress of each other member. Empty unless this server is the leader.
     pub replication: BTreeMap<NodeId, Replication>,
-    /// The leader, unless it has fallen silent; on the leader itself, unless a majority has.
+    /// The leader, if it has contacted this server recently. On the leader, its own ID if a quorum has responded
+    /// recently.
     pub heard_leader: Option<NodeId>,
-    /// The bytes of the log on disk, when last measured.
+    /// Size of the log on disk, as last measured.
     pub log_bytes_on_disk: u64,
-    /// The bytes of commands in memory.
+    /// Total size of the commands held in memory.
     pub log_bytes_in_memory: usize,
-    /// The readers that wait for a change.
+    /// Number of readers that are waiting for a state change.
     pub watchers: usize,
-    /// The snapshots that go to other servers.
+    /// Outgoing snapshot transfers, by peer.
     pub sending: BTreeMap<NodeId, Transfer>,
-    /// Those that come from other servers.
+    /// Incoming snapshot transfers, by peer.
     pub receiving: BTreeMap<NodeId, Transfer>,
-    /// Why it stopped, if it did not stop by request.
+    /// The error that stopped Raft, if it failed.
     pub failure: Option<String>,
 }
 

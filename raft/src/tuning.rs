@@ -1,4 +1,5 @@
-//! The numbers of consensus. The defaults suit servers with two busy cores: a pause of a second is no reason for an election.
+//! Raft timeouts and size limits. The defaults suit servers with two busy cores, where a one-second pause must not
+//! trigger an election.
 
 use std::time::Duration;
 
@@ -6,43 +7,45 @@ use openraft::{Config, ConfigError, SnapshotPolicy, StepDownPolicy};
 
 use crate::{log_store::Keep, network::LinkTimings, proposer::InFlight};
 
-/// How many of the longest election timeouts a leader without a majority is silent: openraft wants two at least, until its follower
-/// has given it up and until a candidate has asked.
+/// How long a leader that has lost its quorum suppresses heartbeats, in multiples of the maximum election timeout.
+/// openraft requires at least two: one for a follower's leader lease to expire, and one for a candidate to request
+/// votes.
 const QUIET_ELECTIONS: u32 = 4;
 
-/// Times and sizes that an operator or a test may change.
+/// Raft timeouts and size limits that an operator or a test may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tuning {
-    /// How often a leader that has nothing to say says so.
+    /// Interval between heartbeats from an idle leader.
     pub heartbeat: Duration,
-    /// The shortest silence after which a follower asks for votes.
+    /// Minimum election timeout: the shortest time without leader contact before a follower starts an election.
     pub election_min: Duration,
-    /// The longest.
+    /// Maximum election timeout.
     pub election_max: Duration,
-    /// Entries between two snapshots.
+    /// Number of log entries between snapshots.
     pub entries_per_snapshot: u64,
-    /// Bytes of commands since the last snapshot at which one is made early.
+    /// A snapshot is taken early when the commands applied since the last snapshot exceed this size.
     pub snapshot_at_bytes: usize,
-    /// Entries that stay in the log behind a snapshot, for followers that are a little behind.
+    /// Number of entries retained after a snapshot covers them, for followers that lag slightly.
     pub entries_kept: u64,
-    /// The most bytes of commands in them.
+    /// Maximum bytes of commands in the retained entries.
     pub bytes_kept: usize,
-    /// The most bytes of commands that stay for a follower that answers and has not caught up: on a slow link it takes a snapshot, and then
-    /// what was written meanwhile.
+    /// Maximum bytes of commands retained for a responsive follower that has not caught up. On a slow link, it first
+    /// receives a snapshot and then needs the entries written in the meantime.
     pub bytes_kept_for_slow: usize,
-    /// The longest that nothing of a snapshot moves on its way to another server. All of it may take any time.
+    /// Maximum time that a snapshot transfer may make no progress. The transfer has no overall deadline.
     pub snapshot_silence: Duration,
-    /// Entries of this leader that may be in flight.
+    /// Maximum number of entries that the leader has proposed but not yet applied.
     pub entries_in_flight: usize,
-    /// Messages with forwarded commands that may be in flight.
+    /// Maximum number of forwarded batches that await the leader's response.
     pub forwards_in_flight: usize,
-    /// The longest that a message with forwarded commands waits for its answer.
+    /// Timeout for the leader's response to a forwarded batch.
     pub forward_timeout: Duration,
-    /// How often the leader asks the others for their clocks.
+    /// Interval at which the leader polls the voters' clocks.
     pub clock_asked_every: Duration,
-    /// How often servers tell each other which starts of all servers they know, and compare their states: the same on every server.
+    /// Interval at which servers exchange incarnations and compare state digests. It must be the same on every server.
     pub told_every: Duration,
-    /// The shortest time that a leader whose stamps are not those of a majority leads before it hands over: longer than an election.
+    /// Minimum time that a server stays leader before it transfers leadership because of clock skew. It must be longer
+    /// than an election.
     pub clock_handed_over_after: Duration,
 }
 
@@ -58,7 +61,8 @@ impl Default for Tuning {
             bytes_kept: 32 << 20,
             bytes_kept_for_slow: 256 << 20,
             snapshot_silence: Duration::from_secs(60),
-            // Whatever arrives during a commit shares the next one: with 64 clients, more in flight costs 6 % more CPU for each leaf.
+            // Commands that arrive during a commit are batched into the next one. With 64 clients, more entries in
+            // flight cost 6 % more CPU per certificate.
             entries_in_flight: 1,
             forwards_in_flight: 2,
             forward_timeout: Duration::from_secs(5),
@@ -73,39 +77,43 @@ impl Tuning {
     pub(crate) fn config(&self) -> Result<Config, ConfigError> {
         let config = Config {
             cluster_name: "carrack".to_owned(),
-            // `send_heartbeats` sets the pace. openraft uses this value as the timeout of a heartbeat, and a fifth of it as the resolution
-            // of the election timer.
+            // `send_heartbeats` determines the actual heartbeat interval. openraft uses this value as the timeout of a
+            // heartbeat, and a fifth of it as the resolution of the election timer.
             heartbeat_interval: millis(self.heartbeat_timeout()),
             enable_heartbeat: false,
             election_timeout_min: millis(self.election_min),
             election_timeout_max: millis(self.election_max),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.entries_per_snapshot),
-            // The log is cut by `House`, which counts bytes too.
+            // Disable openraft's purging. `LogCompactor` purges the log, and also takes entry sizes into account.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A follower that lacks more than this gets a snapshot; less is in the log.
+            // A follower that lags by more entries than this receives a snapshot. Otherwise it catches up from the log.
             replication_lag_threshold: self.entries_per_snapshot + self.entries_kept,
             max_payload_entries: 64,
             enable_pre_vote: Some(true),
-            // A restarted leader asks for votes again: its state is younger than its term, and its clock is not started.
+            // A restarted leader must win a new election, because its applied state may lag and its leader clock is not
+            // running.
             enable_leader_restore: Some(false),
             removed_leader_step_down: StepDownPolicy::After(millis(self.heartbeat)),
-            // A leader that no majority answers is silent for so long, then speaks for as long: a follower that it alone still reaches may
-            // vote meanwhile. One silence has room for a vote that ties and for a candidate whose log is too short.
+            // A leader without a quorum alternately suppresses and sends heartbeats for this long. During the pause, a
+            // follower that it can still reach is free to vote. One pause allows for a split vote and for a candidate
+            // whose log is too short.
             quorum_loss_probe_interval: Some(millis(self.election_max * QUIET_ELECTIONS)),
             ..Config::default()
         };
         config.validate()
     }
 
-    /// The longest timeout that openraft accepts: just below the minimum election timeout, which is also the timeout of a vote.
+    /// Returns the longest heartbeat timeout that openraft accepts: just below the minimum election timeout, which is
+    /// also the timeout of a vote.
     fn heartbeat_timeout(&self) -> Duration {
         self.election_min.saturating_sub(Duration::from_millis(1)).max(self.heartbeat)
     }
 
-    /// The longest round-trip time between servers that these timeouts support, with a margin for jitter and disk writes.
+    /// Returns the longest round-trip time between servers that these timeouts support, with a margin for jitter and
+    /// disk writes.
     ///
-    /// A vote or a heartbeat must complete within `election_min`. The leader's lease lasts `election_max`, and must cover one heartbeat
-    /// interval and two round trips.
+    /// A vote or a heartbeat must complete within `election_min`. The leader's lease lasts `election_max`, and must
+    /// cover one heartbeat interval and two round trips.
     pub(crate) fn round_trip_max(&self) -> Duration {
         (self.election_min / 2).min(self.election_max.saturating_sub(self.heartbeat) * 2 / 5)
     }
@@ -116,7 +124,8 @@ impl Tuning {
 
     pub(crate) fn links(&self) -> LinkTimings {
         LinkTimings {
-            // With the handshake: on a busy machine one that is given up too soon begins anew for ever, and nobody is elected.
+            // This includes the TLS handshake. If it were too short for a busy machine, every connection attempt would
+            // time out and no leader could be elected.
             connect: self.election_min * HANDSHAKE_ELECTIONS,
             keep_alive: self.election_max,
             call: self.election_max,
@@ -133,7 +142,7 @@ impl Tuning {
     }
 }
 
-/// How many of the shortest election timeouts a connection may take, with its handshake.
+/// Timeout for connecting, including the TLS handshake, in multiples of the minimum election timeout.
 const HANDSHAKE_ELECTIONS: u32 = 5;
 
 fn millis(duration: Duration) -> u64 {

@@ -1,4 +1,5 @@
-//! The types that openraft is used with, and their stored forms. None of them leaves this crate.
+//! carrack's type configuration for openraft, and conversions to and from the stored forms. These types are private to
+//! this crate.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -36,22 +37,23 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = impls::BoxedErrorSource;
 }
 
-/// The id of an entry.
+/// The ID of a Raft log entry.
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
-/// An entry of the log.
+/// A Raft log entry.
 pub(crate) type Entry = alias::EntryOf<TypeConfig>;
-/// A vote.
+/// A Raft vote.
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
-/// A term with its leader.
+/// A term and the node ID of its leader.
 pub(crate) type LeaderId = alias::LeaderIdOf<TypeConfig>;
-/// A membership with the id of its entry.
+/// A membership and the ID of the log entry that set it.
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
-/// Voters and learners.
+/// The voters and learners of the cluster.
 pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
-/// What openraft knows of a snapshot.
+/// openraft's snapshot metadata.
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 
-/// The commands of an entry: an envelope of kind `Commands`, encoded once and copied from there to disks and peers.
+/// The commands of a log entry, as an envelope of kind `Commands`. They are encoded once, and the same bytes are
+/// written to disk and sent to peers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Commands(pub(crate) Bytes);
@@ -68,18 +70,17 @@ impl fmt::Display for Commands {
     }
 }
 
-/// What apply returned for an entry: one outcome for each of its commands, in their order.
+/// The result of applying a log entry: one outcome per command, in order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    /// The outcomes.
     pub(crate) outcomes: Vec<Outcome>,
 }
 
-/// Runs a closure with the result of a write: no task waits for an entry.
+/// A responder that passes the result of a write to a closure, so that no task has to wait for the entry.
 pub(crate) struct Completion<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Completion<T> {
-    /// The completion that calls `then`; it is dropped uncalled if openraft stops first.
+    /// Creates a responder that calls `then`. If openraft stops first, `then` is dropped without being called.
     pub(crate) fn new(then: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(then))
     }
@@ -91,27 +92,22 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for Completion<T> {
     }
 }
 
-/// The stored form of a log id.
 pub(crate) fn log_id_to_stored(id: &LogId) -> v1::LogId {
     v1::LogId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
 }
 
-/// The log id of a stored form.
 pub(crate) fn log_id_from_stored(id: v1::LogId) -> LogId {
     LogId { leader_id: LeaderId { term: id.term, node_id: id.leader }, index: id.index }
 }
 
-/// The stored form of a vote.
 pub(crate) fn vote_to_stored(vote: &Vote) -> v1::Vote {
     v1::Vote { term: vote.leader_id.term, candidate: vote.leader_id.node_id, is_committed: vote.committed }
 }
 
-/// The vote of a stored form.
 pub(crate) fn vote_from_stored(vote: v1::Vote) -> Vote {
     Vote { leader_id: LeaderId { term: vote.term, node_id: vote.candidate }, committed: vote.is_committed }
 }
 
-/// The stored form of an entry.
 pub(crate) fn entry_to_stored(entry: &Entry) -> v1::LogEntry {
     let payload = match &entry.payload {
         openraft::EntryPayload::Blank => v1::Payload::Blank,
@@ -121,7 +117,7 @@ pub(crate) fn entry_to_stored(entry: &Entry) -> v1::LogEntry {
     v1::LogEntry { id: log_id_to_stored(&entry.log_id), payload }
 }
 
-/// The entry of a stored form, or what is wrong with its membership.
+/// Converts a stored entry to openraft's type. Fails if it contains an invalid membership.
 pub(crate) fn entry_from_stored(entry: v1::LogEntry) -> Result<Entry, String> {
     let payload = match entry.payload {
         v1::Payload::Blank => openraft::EntryPayload::Blank,
@@ -131,7 +127,6 @@ pub(crate) fn entry_from_stored(entry: v1::LogEntry) -> Result<Entry, String> {
     Ok(Entry { log_id: log_id_from_stored(entry.id), payload })
 }
 
-/// The stored form of a membership.
 pub(crate) fn membership_to_stored(membership: &Membership) -> v1::Membership {
     v1::Membership {
         voters: membership.get_joint_config().clone(),
@@ -139,14 +134,14 @@ pub(crate) fn membership_to_stored(membership: &Membership) -> v1::Membership {
     }
 }
 
-/// The membership of a stored form, or what is wrong with it.
+/// Converts a stored membership to openraft's type. Fails if it is invalid.
 pub(crate) fn membership_from_stored(membership: v1::Membership) -> Result<Membership, String> {
     let members: BTreeMap<u64, BasicNode> =
         membership.members.into_iter().map(|(id, address)| (id, BasicNode { addr: address })).collect();
     Membership::new(membership.voters, members).map_err(|error| error.to_string())
 }
 
-/// How many bytes of commands an entry has.
+/// Returns the size of an entry's commands in bytes.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         openraft::EntryPayload::Normal(commands) => commands.0.len(),

@@ -1,4 +1,4 @@
-//! Who waits for a key of the state to change. Interest ends when the waiter is dropped.
+//! Tracks the readers that wait for a key of the state to change (blocking queries). Dropping a watch unregisters it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,15 +8,16 @@ use std::{
 use carrack_authority::outcome::WatchKey;
 use tokio::sync::oneshot;
 
-/// The most blocking reads at a time on one server: each holds a request of some hundred bytes, together some ten MiB.
+/// Maximum number of concurrent blocking queries on one server. Each holds a request of a few hundred bytes, which adds
+/// up to tens of MiB at most.
 pub const WATCHERS_MAX: usize = 32_768;
 
-/// Every place for a waiting reader is taken.
+/// The limit on concurrent blocking queries has been reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{WATCHERS_MAX} blocking queries wait already on this server")]
+#[error("this server has reached its limit of {WATCHERS_MAX} concurrent blocking queries")]
 pub struct TooManyWatchers;
 
-/// The waiters, by key.
+/// The registered watches, by key.
 #[derive(Clone, Default)]
 pub(crate) struct Watchers(Arc<Mutex<Waiting>>);
 
@@ -26,7 +27,7 @@ struct Waiting {
     by_key: BTreeMap<(WatchKey, u64), oneshot::Sender<()>>,
 }
 
-/// One waiter.
+/// A registered watch on one key.
 pub(crate) struct Watch {
     watchers: Watchers,
     place: (WatchKey, u64),
@@ -34,7 +35,7 @@ pub(crate) struct Watch {
 }
 
 impl Watchers {
-    /// Waits for the next change of `key`, from now on.
+    /// Registers a watch for the next change of `key`.
     pub(crate) fn register(&self, key: WatchKey) -> Result<Watch, TooManyWatchers> {
         let (wake, woken) = oneshot::channel();
         let mut waiting = self.lock();
@@ -48,7 +49,7 @@ impl Watchers {
         Ok(Watch { watchers: self.clone(), place, woken })
     }
 
-    /// Wakes who waits for one of these keys.
+    /// Wakes the watches on any of the keys in `touched`.
     pub(crate) fn wake(&self, touched: &BTreeSet<WatchKey>) {
         let mut waiting = self.lock();
         if waiting.by_key.is_empty() {
@@ -57,35 +58,35 @@ impl Watchers {
         for key in touched {
             let places: Vec<_> = waiting.by_key.range((*key, 0)..=(*key, u64::MAX)).map(|(place, _)| *place).collect();
             for place in places {
-                // Sending fails only if the waiter has just given up.
+                // Sending fails only if the watch was just dropped.
                 waiting.by_key.remove(&place).map(|wake| wake.send(()));
             }
         }
     }
 
-    /// Wakes everybody.
+    /// Wakes all watches.
     pub(crate) fn wake_all(&self) {
         for wake in std::mem::take(&mut self.lock().by_key).into_values() {
-            // As above.
+            // Sending fails only if the watch was just dropped.
             let _ = wake.send(());
         }
     }
 
-    /// How many wait.
+    /// Returns the number of registered watches.
     pub(crate) fn count(&self) -> usize {
         self.lock().by_key.len()
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        // Each change is one map operation: a panic leaves nothing half done.
+        // Lock poisoning is harmless: each update is a single map operation.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Watch {
-    /// Ends when the key has changed.
+    /// Waits until the key changes.
     pub(crate) async fn woken(mut self) {
-        // An error means that the sender was dropped, after which looking again is right too.
+        // An error means that the sender was dropped. The caller should check the state again in that case too.
         drop((&mut self.woken).await);
     }
 }

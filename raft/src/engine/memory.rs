@@ -1,4 +1,5 @@
-//! An engine in memory for tests: it loses what was not synced, counts its syncs, and can be told to wait or to fail.
+//! An in-memory storage engine for tests. It loses unsynced writes on a simulated crash and counts syncs. Tests can
+//! block syncs or make them fail.
 
 use std::{
     collections::BTreeMap,
@@ -10,11 +11,11 @@ use tokio::sync::Semaphore;
 
 use super::{Engine, EngineError, Indexed, Slot};
 
-/// A disk that engines of one store after the other lie on.
+/// A simulated disk. Its content outlives an engine, so a test can reopen the store.
 #[derive(Clone)]
 pub(crate) struct MemoryDisk {
     content: Arc<Mutex<Content>>,
-    /// Each sync takes one permit.
+    /// Each sync consumes one permit, so a test can block syncs.
     pub(crate) syncs_allowed: Arc<Semaphore>,
 }
 
@@ -39,30 +40,30 @@ impl Default for MemoryDisk {
 }
 
 impl MemoryDisk {
-    /// Loses what was not synced.
+    /// Simulates a crash by discarding all unsynced writes.
     pub(crate) fn crash(&self) {
         let mut content = self.lock();
         content.written = content.durable.clone();
     }
 
-    /// Forgets the entries from `index` on, as a damaged tail does.
+    /// Drops the entries from `index` onward, to simulate a corrupt log tail.
     pub(crate) fn cut(&self, index: u64) {
         let mut content = self.lock();
         content.written.log.split_off(&index);
         content.durable.log.split_off(&index);
     }
 
-    /// Makes every sync from now on fail.
+    /// Makes all subsequent syncs fail.
     pub(crate) fn fail(&self) {
         self.lock().fails = true;
     }
 
-    /// How many syncs ended.
+    /// Returns the number of completed syncs.
     pub(crate) fn syncs(&self) -> u64 {
         self.lock().syncs
     }
 
-    /// An engine on this disk.
+    /// Opens an engine on this disk.
     pub(crate) fn engine(&self) -> Box<dyn Engine> {
         Box::new(MemoryEngine(self.clone()))
     }

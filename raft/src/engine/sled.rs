@@ -1,6 +1,9 @@
-//! The log on sled 0.34. sled's `flush` does not call fsync on Linux (sled#1351), so a second descriptor on its file does it, and its
-//! writes are kept in their order; values stay below 4 KiB and batches at 128 changes, or its files grow without bound. A
-//! larger entry is stored in parts, the first part last: an entry without it was never written completely.
+//! The Raft log storage engine on sled 0.34.
+//!
+//! sled's `flush` does not call fsync on Linux (sled#1351), so the engine syncs a second descriptor of the database
+//! file and enforces write ordering. Values are limited to 4 KiB and batches to 128 changes, because sled's files
+//! otherwise grow without bound. A larger entry is split into parts, and the first part is written last. An entry
+//! without its first part was therefore never written completely.
 
 #[cfg(target_os = "linux")]
 mod file_system;
@@ -21,23 +24,25 @@ use futures::future::BoxFuture;
 
 use super::{Engine, EngineError, Indexed, Slot};
 
-/// The most changes in one batch (measured: above it sled's files grow without bound).
+/// Maximum number of changes in one sled batch. Measurements show that larger batches make sled's files grow without
+/// bound.
 const BATCH_CHANGES_MAX: usize = 128;
-/// The largest stored value: sled moves pages over 128 KiB into separate files, which our descriptor would not sync.
+/// Maximum size of a stored value. sled moves pages over 128 KiB into separate files, which the engine's fsync would
+/// not cover.
 const VALUE_BYTES_MAX: usize = 4096;
-/// Checksum, number of parts and length of the whole entry, before the bytes of a part.
+/// Size of a part's header, which holds the checksum, the number of parts and the length of the whole entry.
 const PART_HEADER_BYTES: usize = 10;
-/// The bytes of an entry in one part.
+/// Maximum number of entry bytes in one part.
 const PART_BYTES_MAX: usize = VALUE_BYTES_MAX - PART_HEADER_BYTES;
-/// What sled may keep in memory: the log is read once, at start.
+/// Size of sled's page cache. It can be small because the log is read only once, at startup.
 const CACHE_BYTES: u64 = 16 << 20;
-/// How often sled flushes by itself, in milliseconds; we flush at every commit.
+/// Interval of sled's background flush, in milliseconds. The engine also flushes on every commit.
 const FLUSH_EVERY_MS: u64 = 1000;
-/// How often, and with which pause, a locked database is tried: for 10 s.
+/// Number of attempts to lock the database. With `LOCK_PAUSE` between attempts, they take 10 s.
 const LOCK_TRIES_MAX: u32 = 1000;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The log in a sled database.
+/// A Raft log storage engine backed by a sled database.
 pub struct SledEngine {
     database: sled::Db,
     log: sled::Tree,
@@ -47,7 +52,7 @@ pub struct SledEngine {
 }
 
 impl SledEngine {
-    /// Opens the database in `path`, or makes one.
+    /// Opens the database in `path`, creating it if needed.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
         let broken = |reason: String| EngineError::Open { path: path.display().to_string(), reason };
         let damaged = |reason: String| EngineError::Unreadable { path: path.display().to_string(), reason };
@@ -56,16 +61,16 @@ impl SledEngine {
         wait_until_closed(path).map_err(|error| broken(error.to_string()))?;
         remove_partial_snapshots(path).map_err(|error| broken(error.to_string()))?;
         order_writes(path);
-        // sled panics on some damage; nothing of it stays after a panic here.
+        // sled panics on some kinds of corruption. Catching the panic is safe because no sled state is used afterwards.
         let opened = catch_unwind(AssertUnwindSafe(|| open_database(path)));
         let (database, log, slots) = match opened {
             Ok(Ok(opened)) => opened,
             Ok(Err(error @ sled::Error::Corruption { .. })) => return Err(damaged(error.to_string())),
             Ok(Err(error)) => return Err(broken(error.to_string())),
-            Err(_) => return Err(damaged("sled panicked while it read the files".to_owned())),
+            Err(_) => return Err(damaged("sled panicked while reading the database files".to_owned())),
         };
         let durable = File::open(path.join("db")).map_err(|error| broken(error.to_string()))?;
-        // Not every file system hands the flag on to new files: btrfs does not.
+        // Set the synchronous-write flag again: on some file systems, such as btrfs, new files do not inherit it.
         let weakness = order_writes(path);
         sync_directories(path).map_err(EngineError::Sync)?;
         Ok(Self { database, log, slots, durable, weakness })
@@ -85,7 +90,7 @@ impl SledEngine {
         Ok(())
     }
 
-    /// The index and part of every key from `range` on.
+    /// Returns the log index and part number of every key from index `first` onward.
     fn keys(&self, first: u64) -> Result<Vec<(u64, u16)>, EngineError> {
         let keys = self.log.range(part_key(first, 0)..).keys();
         keys.map(|key| parse_key(&key.map_err(failed("read the log"))?)).collect()
@@ -96,7 +101,7 @@ impl SledEngine {
         self.change_log(&changes)
     }
 
-    /// What [`Engine::recover`] gives.
+    /// Implements [`Engine::recover`], without catching panics.
     fn read_all(&self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
         if let Some(purged) = purged {
             self.delete_purged(purged)?;
@@ -129,13 +134,13 @@ impl SledEngine {
             entries.push((index, entry.finish()?));
         }
         if !unfinished.is_empty() {
-            tracing::warn!(parts = unfinished.len(), "an entry that was not written completely is deleted");
+            tracing::warn!(parts = unfinished.len(), "deleting an incompletely written Raft log entry");
             self.delete(unfinished.into_iter())?;
         }
         Ok(entries)
     }
 
-    /// Deletes what a purge that did not end left before the log's beginning.
+    /// Deletes the entries up to and including `purged`. An interrupted purge may have left some behind.
     fn delete_purged(&self, purged: u64) -> Result<(), EngineError> {
         let keys = self.log.range(..part_key(purged.saturating_add(1), 0)).keys();
         let keys: Result<Vec<(u64, u16)>, EngineError> =
@@ -155,7 +160,7 @@ impl Engine for SledEngine {
 
     fn truncate_after(&mut self, last: Option<u64>) -> Result<(), EngineError> {
         let mut keys = self.keys(last.map_or(0, |last| last.saturating_add(1)))?;
-        // From the last entry down, and of each entry its first part before the others.
+        // Delete the newest entry first, and each entry's first part before its other parts.
         keys.sort_by_key(|(index, part)| (std::cmp::Reverse(*index), *part));
         self.delete(keys.into_iter())
     }
@@ -166,29 +171,30 @@ impl Engine for SledEngine {
     }
 
     fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
-        // sled panics on some damage; the caller gives the engine up after an error.
+        // sled panics on some kinds of corruption. Catching the panic is safe because the caller drops the engine after
+        // an error.
         let recovered = catch_unwind(AssertUnwindSafe(|| self.read_all(purged)));
         recovered.unwrap_or_else(|_| {
-            let reason = "the database panicked on it".to_owned();
-            Err(EngineError::Damaged { place: "the log".to_owned(), reason })
+            let reason = "sled panicked while reading it".to_owned();
+            Err(EngineError::Damaged { place: "the Raft log".to_owned(), reason })
         })
     }
 
     fn put(&mut self, slot: Slot, record: &[u8]) -> Result<(), EngineError> {
         let mut value = checksum(slot.name().as_bytes(), record).to_le_bytes().to_vec();
         value.extend_from_slice(record);
-        self.slots.insert(slot.name(), value).map_err(failed("write a record")).map(drop)
+        self.slots.insert(slot.name(), value).map_err(failed("write a metadata record")).map(drop)
     }
 
     fn get(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
-        let Some(value) = self.slots.get(slot.name()).map_err(failed("read a record"))? else { return Ok(None) };
+        let Some(value) = self.slots.get(slot.name()).map_err(failed("read a metadata record"))? else { return Ok(None) };
         let damaged = |reason: String| EngineError::Damaged { place: slot.name().to_owned(), reason };
         let Some((found, record)) = value.split_first_chunk() else {
-            return Err(damaged(format!("it has only {} bytes", value.len())));
+            return Err(damaged(format!("the value is only {} bytes long", value.len())));
         };
         let (found, computed) = (u32::from_le_bytes(*found), checksum(slot.name().as_bytes(), record));
         if found != computed {
-            return Err(damaged(format!("its checksum is {found:#010x}, its bytes give {computed:#010x}")));
+            return Err(damaged(format!("checksum mismatch: stored {found:#010x}, computed {computed:#010x}")));
         }
         Ok(Some(record.to_vec()))
     }
@@ -200,7 +206,7 @@ impl Engine for SledEngine {
     }
 
     fn size_on_disk(&self) -> Result<u64, EngineError> {
-        self.database.size_on_disk().map_err(failed("measure itself"))
+        self.database.size_on_disk().map_err(failed("report its size on disk"))
     }
 
     fn weakness(&self) -> Option<String> {
@@ -208,11 +214,11 @@ impl Engine for SledEngine {
     }
 }
 
-/// The parts of an entry as changes, the first part last.
+/// Splits an entry into parts and returns them as database changes, with the first part last.
 fn parts_of(index: u64, bytes: &[u8]) -> impl Iterator<Item = Change> {
     let parts = bytes.len().div_ceil(PART_BYTES_MAX).max(1);
-    let count = u16::try_from(parts).expect("an entry is bounded by its envelope, which has far fewer parts");
-    let length = u32::try_from(bytes.len()).expect("an entry is bounded by its envelope");
+    let count = u16::try_from(parts).expect("the envelope size limit keeps the number of parts within a u16");
+    let length = u32::try_from(bytes.len()).expect("the envelope size limit keeps the entry length within a u32");
     (0..count).rev().map(move |part| {
         let start = usize::from(part) * PART_BYTES_MAX;
         let piece = &bytes[start..bytes.len().min(start + PART_BYTES_MAX)];
@@ -228,7 +234,7 @@ fn parts_of(index: u64, bytes: &[u8]) -> impl Iterator<Item = Change> {
     })
 }
 
-/// An entry that is put together again from its parts.
+/// A log entry that is being reassembled from its stored parts.
 struct Reassembly {
     index: u64,
     parts: u16,
@@ -252,7 +258,7 @@ impl Reassembly {
         }
         let (parts, length) = check_part(index, key, value)?;
         if (parts, length) != (self.parts, self.length) {
-            return Err(damaged(index, "its parts do not belong together".to_owned()));
+            return Err(damaged(index, "its parts disagree on the entry's length or number of parts".to_owned()));
         }
         self.bytes.extend_from_slice(&value[PART_HEADER_BYTES..]);
         self.next += 1;
@@ -276,15 +282,15 @@ impl Reassembly {
     }
 }
 
-/// The number of parts and the length that a part names, after its checksum.
+/// Verifies a part's checksum. Returns the number of parts and the entry length from the part's header.
 fn check_part(index: u64, key: &[u8], value: &[u8]) -> Result<(u16, usize), EngineError> {
     if value.len() < PART_HEADER_BYTES {
-        return Err(damaged(index, format!("a part has only {} bytes", value.len())));
+        return Err(damaged(index, format!("one of its parts is only {} bytes long", value.len())));
     }
     let found = u32::from_le_bytes([value[0], value[1], value[2], value[3]]);
     let computed = checksum(key, &value[4..]);
     if found != computed {
-        return Err(damaged(index, format!("its checksum is {found:#010x}, its bytes give {computed:#010x}")));
+        return Err(damaged(index, format!("checksum mismatch: stored {found:#010x}, computed {computed:#010x}")));
     }
     let length = u32::from_le_bytes([value[6], value[7], value[8], value[9]]);
     Ok((u16::from_le_bytes([value[4], value[5]]), length as usize))
@@ -299,12 +305,12 @@ fn part_key(index: u64, part: u16) -> Key {
 
 fn parse_key(key: &[u8]) -> Result<(u64, u16), EngineError> {
     let key: Key = key.try_into().map_err(|_| EngineError::Damaged {
-        place: "the log".to_owned(),
+        place: "the Raft log".to_owned(),
         reason: format!("a key has {} bytes instead of 10", key.len()),
     })?;
     let (index, part) = key.split_at(8);
-    let index = u64::from_be_bytes(index.try_into().expect("eight bytes were split off"));
-    Ok((index, u16::from_be_bytes(part.try_into().expect("two bytes are left"))))
+    let index = u64::from_be_bytes(index.try_into().expect("the index is eight bytes long"));
+    Ok((index, u16::from_be_bytes(part.try_into().expect("the part number is two bytes long"))))
 }
 
 fn checksum(place: &[u8], bytes: &[u8]) -> u32 {
@@ -312,48 +318,49 @@ fn checksum(place: &[u8], bytes: &[u8]) -> u32 {
 }
 
 fn damaged(index: u64, reason: String) -> EngineError {
-    EngineError::Damaged { place: format!("entry {index}"), reason }
+    EngineError::Damaged { place: format!("log entry {index}"), reason }
 }
 
 fn failed(operation: &'static str) -> impl Fn(sled::Error) -> EngineError {
     move |source| EngineError::Database { operation, source }
 }
 
-/// Sees to it that no write of sled's overtakes one that it relies on; gives the engine's weakness, if that cannot be.
+/// Ensures that sled's writes reach the disk before any later write that depends on them. Returns a durability warning
+/// if that cannot be guaranteed.
 #[cfg(target_os = "linux")]
 fn order_writes(path: &Path) -> Option<String> {
     let kind = file_system::kind(path).unwrap_or_else(|| "unknown".to_owned());
     if file_system::is_in_memory(&kind) {
         return Some(format!(
-            "{} is on a file system in memory ({kind}): everything that this server keeps is gone when its machine stops or loses power; \
-             move the data directory to a disk",
+            "{} is on an in-memory file system ({kind}): this server loses all of its data when the machine shuts down or loses power; move the data directory to a disk",
             path.display()
         ));
     }
     let refused = synchronous_writes::write_synchronously(path).err()?;
     let error = fsync_fallback::sync_each_write().err()?;
     Some(format!(
-        "{} is on a file system ({kind}) that does not write synchronously ({refused}), and this process may not make up for it \
-         ({error}): when this machine loses power, leaves, tokens and deletions that this server has acknowledged may be gone; allow \
-         carrack the system call seccomp, or move the data directory to ext4 or xfs",
+        "{} is on a file system ({kind}) that does not support synchronous writes ({refused}), and the seccomp-based fallback failed ({error}): a power failure can lose certificate records, tokens and deletions that this server has acknowledged; allow carrack to use the seccomp system call, or move the data directory to ext4 or xfs",
         path.display()
     ))
 }
 
-/// On other systems than Linux, sled itself calls `File::sync_all` after each write, so its writes are already ordered. A file system in
-/// memory is not detected there.
+/// Does nothing: on systems other than Linux, sled calls `File::sync_all` after each write, so its writes are already
+/// ordered. In-memory file systems are not detected on these systems.
 #[cfg(not(target_os = "linux"))]
 const fn order_writes(_path: &Path) -> Option<String> {
     None
 }
 
-/// Waits for the lock of a database that was dropped a moment ago: a thread of sled's pool may still hold its file, and sled tries the lock once.
-/// sled reports a lock that stays, and a file that cannot be opened or locked.
+/// Waits until the database's file lock is free. A sled background thread may still hold the file of a database that
+/// was just dropped, and sled tries the lock only once.
+///
+/// A lock that stays held, or a file that cannot be opened or locked, is left for sled to report.
 fn wait_until_closed(path: &Path) -> std::io::Result<()> {
     let Ok(file) = File::open(path.join("db")) else { return Ok(()) };
     for _ in 0..LOCK_TRIES_MAX {
         match file.try_lock() {
-            // Closing would not do: a child that another thread starts shares the descriptor until its own program runs.
+            // Unlock explicitly. Closing the file is not enough, because a child process forked by another thread
+            // shares the descriptor until it calls exec.
             Ok(()) => return file.unlock(),
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_PAUSE),
             Err(TryLockError::Error(_)) => break,
@@ -362,8 +369,11 @@ fn wait_until_closed(path: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// While it opens, sled writes an index of its pages to `snap.*.generating` and then renames the file. If a full disk or a crash
-/// interrupts that, the next open reads the partial file and reports corruption. The previous index is deleted only after the rename.
+/// Deletes sled's partially written page index files.
+///
+/// On open, sled writes an index of its pages to `snap.*.generating` and then renames the file. If a full disk or a
+/// crash interrupts that, the next open reads the partial file and reports corruption. Deleting it is safe because sled
+/// removes the previous index only after the rename.
 fn remove_partial_snapshots(path: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
@@ -383,7 +393,7 @@ fn open_database(path: &Path) -> sled::Result<(sled::Db, sled::Tree, sled::Tree)
     Ok((database, log, slots))
 }
 
-/// Makes the names of the database's files durable.
+/// Syncs the database directory and its parent, so that their directory entries are durable.
 fn sync_directories(path: &Path) -> std::io::Result<()> {
     File::open(path)?.sync_all()?;
     match path.parent().filter(|parent| !parent.as_os_str().is_empty()) {

@@ -1,5 +1,5 @@
-//! Tells every other server of this start, and of the starts of third ones: at once, when somebody is new, and each minute. Whoever comes
-//! back hears so of what happened while it was off.
+//! Announces this server's incarnation, and the incarnations it has recorded, to every other server. It does so at
+//! startup, when something changes, and once a minute. A server that was down thereby learns what it missed.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,13 +20,13 @@ use crate::{
     status::Leadership,
 };
 
-/// After which part of the usual time whoever did not answer is tried again.
+/// If a server did not respond, the next announcement follows after the regular interval divided by this number.
 const AGAIN_PART: u32 = 12;
-/// More servers than a datacenter ever has at once.
+/// Maximum number of incarnations accepted from one announcement. It exceeds the size of any real datacenter.
 const SERVERS_MAX: usize = 64;
 
 impl Starts {
-    /// What this server tells the others.
+    /// Builds this server's announcement: known incarnations, exclusion reason, state digests and disk space shortage.
     pub(crate) fn introduction(&self) -> Introduction {
         let known = |(node, known): (u64, KnownStart)| wire::KnownStart {
             node,
@@ -41,7 +41,7 @@ impl Starts {
         Introduction { servers, refusal, digests, lack }
     }
 
-    /// Takes over what another server tells.
+    /// Processes an announcement from another server.
     pub(crate) async fn introduced(&self, from: NodeId, told: Introduction) -> Result<(), StartsError> {
         let known = |told: wire::KnownStart| {
             (told.node, KnownStart { start: ServerStart { number: told.number, id: told.id }, has: told.has })
@@ -55,12 +55,13 @@ impl Starts {
         let digests = told.digests.into_iter();
         let digests = digests.filter_map(|told| Some((told.index, Digest(told.digest.as_ref().try_into().ok()?))));
         self.digests.hear(from, digests);
-        // What a copy knows of third ones is old, and not wrong.
+        // Merging is safe even if the sender runs from a stale copy: its records of other servers are outdated but not
+        // wrong.
         self.learn(&servers).await
     }
 }
 
-/// Runs as long as the replica does.
+/// Sends announcements until the replica stops.
 pub(crate) async fn introduce(
     starts: Arc<Starts>,
     links: Arc<Links>,
@@ -76,10 +77,10 @@ pub(crate) async fn introduce(
         let told = others.map(|(node, address)| tell(&starts, &links, *node, address));
         let is_everybody_told = join_all(told).await.into_iter().all(|is_told| is_told);
         starts.judge(&voters).await;
-        // Until openraft has published its first metrics, nobody is known to be a member, and nobody is known to be none.
+        // The membership is empty until openraft publishes its first metrics. Keep all records until then.
         let kept = starts.keep(|node| members.is_empty() || members.contains_key(&NodeId(node))).await;
         if let Err(error) = kept {
-            tracing::warn!(%error, "what is known of the other servers is not written down");
+            tracing::warn!(%error, "cannot persist the incarnations of the other servers");
         }
         let again = Instant::now() + if is_everybody_told { every } else { every / AGAIN_PART };
         let others_are_there = leadership.wait_for(|now| now.membership.addresses != members);
@@ -94,7 +95,7 @@ pub(crate) async fn introduce(
     }
 }
 
-/// Whether a server has answered.
+/// Exchanges announcements with one server. Returns `false` if the exchange should be retried soon.
 async fn tell(starts: &Starts, links: &Arc<Links>, node: NodeId, address: &str) -> bool {
     let answer = match links.introduce(node.0, address, starts.introduction()).await {
         Ok(answer) => answer,
@@ -102,10 +103,10 @@ async fn tell(starts: &Starts, links: &Arc<Links>, node: NodeId, address: &str) 
             if let Some(known) = known_of(&status)
                 && let Err(error) = starts.hear(node, known).await
             {
-                tracing::warn!(%error, "what a server knows of this start is not written down");
+                tracing::warn!(%error, "cannot persist a peer's report about this server's incarnation");
             }
-            tracing::debug!(%node, status = %crate::error_chain::describe(&status), "a server was not told of this start");
-            // A release of the first feature level does not know the question.
+            tracing::debug!(%node, status = %crate::error_chain::describe(&status), "cannot announce this server's incarnation to a peer");
+            // Releases at feature level 1 do not implement this RPC, so do not retry early.
             return status.code() == tonic::Code::Unimplemented;
         }
     };
@@ -113,5 +114,5 @@ async fn tell(starts: &Starts, links: &Arc<Links>, node: NodeId, address: &str) 
         Ok(()) => starts.is_told().await,
         Err(error) => Err(error),
     };
-    taken.inspect_err(|error| tracing::warn!(%error, "what a server tells is not written down")).is_ok()
+    taken.inspect_err(|error| tracing::warn!(%error, "cannot persist the incarnations that a peer announced")).is_ok()
 }

@@ -1,4 +1,4 @@
-//! The file of starts: beside the high-water file, written whole at each change.
+//! The incarnations file (`starts`). It is stored next to the high-water file and rewritten in full on every change.
 
 use std::{collections::BTreeMap, io};
 
@@ -14,45 +14,40 @@ use crate::{
     ports::{Files, Workers},
 };
 
-/// The file's name.
 const NAME: &str = "starts";
 
-/// The file of starts cannot be used.
+/// An error from reading or writing the incarnations file.
 #[derive(Debug, thiserror::Error)]
 pub enum StartsError {
-    /// It cannot be read.
-    #[error("the file `{NAME}` cannot be read")]
+    #[error("the incarnations file `{NAME}` cannot be read")]
     Read(#[source] io::Error),
-    /// It cannot be written.
-    #[error("the file `{NAME}` cannot be written")]
+    #[error("the incarnations file `{NAME}` cannot be written")]
     Write(#[source] io::Error),
-    /// It is not what was written.
-    #[error("the file `{NAME}` is damaged: {}", rejoin(*node))]
+    /// The file is corrupt.
+    #[error("this server's incarnations file `{NAME}` is damaged: {}", rejoin(*node))]
     Damaged {
-        /// The server.
         node: NodeId,
-        /// What is wrong.
         source: stored::DecodeError,
     },
-    /// A newer build wrote it, and reads it.
-    #[error("the file `{NAME}` is of a newer build")]
+    /// The file was written by a newer build, which can still read it.
+    #[error("the incarnations file `{NAME}` was written by a newer version of carrack")]
     Newer(#[source] stored::DecodeError),
-    /// It has no stored form.
-    #[error("the file `{NAME}` cannot be encoded")]
+    #[error("the incarnations file `{NAME}` cannot be encoded")]
     Encode(#[from] stored::EncodeError),
-    /// The worker that writes it ended early.
-    #[error("the worker of the file `{NAME}` ended early")]
+    /// The worker thread exited without returning a result.
+    #[error("the worker thread that writes the incarnations file `{NAME}` exited unexpectedly")]
     WorkerGone,
 }
 
-/// The content of the file for a new start.
+/// Returns the file content for this startup, given the content `last` from the previous run.
 pub(super) fn next(last: Option<v1::Starts>, id: u64) -> v1::Starts {
     match last {
         None => {
             let own = ServerStart { number: 1, id };
             v1::Starts { own, is_told: false, refusal: None, others: BTreeMap::new() }
         }
-        // A copy that nobody answers never gets past the numbers of its server by being started again.
+        // Reuse an incarnation that no peer has recorded. Otherwise a stale copy could overtake the original server's
+        // incarnation number just by restarting.
         Some(last) if !last.is_told => last,
         Some(last) => {
             let own = ServerStart { number: last.own.number + 1, id };
@@ -79,7 +74,7 @@ pub(super) async fn on_worker<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StartsError> + Send + 'static,
 ) -> Result<T, StartsError> {
     let (done, result) = oneshot::channel();
-    // The caller may be gone; then nobody wants the result.
+    // The caller may have been cancelled, in which case the result is not needed.
     let work = async move { drop(done.send(work())) };
     workers.run("raft-starts", Box::pin(work)).map_err(StartsError::Write)?;
     result.await.map_err(|_| StartsError::WorkerGone)?

@@ -1,24 +1,24 @@
-//! What calls say of starts, in their metadata: numbers joined by hyphens, the drawn id in hexadecimal digits. A later release may put
-//! more behind them.
+//! Encodes incarnations for gRPC metadata, as numbers separated by hyphens. The random ID is hexadecimal. Parsers
+//! ignore trailing fields, so that later releases can append more.
 
 use std::str::FromStr;
 
 use carrack_proto::stored::v1::{KnownStart, ServerStart};
 
-/// What a server says of itself.
+/// The incarnation and log position that a server presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shown {
-    /// Its start.
+    /// The server's current incarnation.
     pub(crate) start: ServerStart,
-    /// Where its log ended then.
+    /// The server's last log index when its process started.
     pub(crate) began_at: u64,
-    /// A committed entry that is durable there now, with all before it.
+    /// A committed index up to which the server's log is now durable.
     pub(crate) has: u64,
 }
 
 impl Shown {
-    /// Whether whoever shows this has forgotten what was known of the server before: it was started from an older copy, or there are two
-    /// of it.
+    /// Returns `true` if the server that presents this claim has lost data, compared with the record `known`. That
+    /// means it was started from a stale copy of its data directory, or is running twice.
     pub(super) fn forgets(&self, known: &KnownStart) -> bool {
         match self.start.number.cmp(&known.start.number) {
             std::cmp::Ordering::Less => true,
@@ -70,7 +70,7 @@ mod tests {
         assert!(shown(5, 8, 200).forgets(&known));
         assert!(shown(6, 8, 99).forgets(&known));
         assert!(!shown(6, 8, 100).forgets(&known));
-        // The same start has had a shorter log when it began.
+        // Within one incarnation, the log may have been shorter at startup than it is now.
         assert!(!shown(5, 7, 3).forgets(&known));
     }
 

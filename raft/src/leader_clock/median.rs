@@ -1,4 +1,4 @@
-//! What the clocks of a majority say.
+//! Computes the time that a majority of the voters' wall clocks agrees on.
 
 use std::time::Duration;
 
@@ -6,21 +6,22 @@ use carrack_authority::{id::NodeId, time::Timestamp};
 
 use super::AGREEMENT;
 
-/// What the voters' clocks say together.
+/// A summary of the voters' wall clock readings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VotersClocks {
-    /// How many voters there are.
+    /// Total number of voters.
     pub voters: usize,
-    /// How many of them answered.
+    /// Number of voters that responded.
     pub answered: usize,
-    /// What the clocks of a majority of all voters show, if they are within 5 s.
+    /// The lower median of the readings, if the clocks of a majority of all voters are within 5 s of it.
     pub agreed: Option<Timestamp>,
-    /// What the clock of each that answered shows.
+    /// The clock reading of each voter that responded.
     pub read: Vec<(NodeId, Timestamp)>,
 }
 
 impl VotersClocks {
-    /// The servers whose clocks are not near what those of a majority show, in milliseconds by which they are ahead.
+    /// Returns the servers whose clocks are more than 5 s from the agreed time. Each comes with its offset in
+    /// milliseconds, which is positive if the clock is ahead.
     pub fn wrong(&self) -> impl Iterator<Item = (NodeId, i64)> + '_ {
         let agreed = self.agreed.into_iter();
         let ahead =
@@ -29,22 +30,23 @@ impl VotersClocks {
     }
 }
 
-/// By how many milliseconds a clock is ahead of another one.
+/// Returns how far `clock` is ahead of `other`, in milliseconds.
 fn ahead_of(clock: Timestamp, other: Timestamp) -> i64 {
     i64::try_from(clock.0).unwrap_or(i64::MAX).saturating_sub(i64::try_from(other.0).unwrap_or(i64::MAX))
 }
 
-/// The readings of those voters that answered, brought to one moment.
+/// The clock readings of the voters that responded, adjusted to the same instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Readings {
-    /// How many voters there are.
+    /// Total number of voters, including those that did not respond.
     pub(super) voters: usize,
-    /// Who answered what.
+    /// The node ID and clock reading of each voter that responded.
     pub(super) answers: Vec<(u64, Timestamp)>,
 }
 
 impl Readings {
-    /// The lower median, if a majority answered. Of three clocks one that is wrong never decides; of two the earlier counts.
+    /// Returns the lower median, or `None` unless a majority responded. With three readings, a single wrong clock
+    /// cannot determine the result. With two, the earlier one is used.
     pub(super) fn lower_median(&self) -> Option<Timestamp> {
         if !self.is_majority(self.answers.len()) {
             return None;
@@ -54,24 +56,24 @@ impl Readings {
         clocks.get((clocks.len() - 1) / 2).copied()
     }
 
-    /// Whether the clocks of a majority are within `distance` of `stamp`.
+    /// Returns `true` if the clocks of a majority are within `distance` of `stamp`.
     pub(super) fn has_majority_near(&self, stamp: Timestamp, distance: Duration) -> bool {
         let near = self.answers.iter().filter(|(_, clock)| distance_of(*clock, stamp) <= distance);
         self.is_majority(near.count())
     }
 
-    /// The voters whose clocks are within `distance` of `stamp`.
+    /// Returns the voters whose clocks are within `distance` of `stamp`.
     pub(super) fn near(&self, stamp: Timestamp, distance: Duration) -> impl Iterator<Item = u64> + '_ {
         let near = self.answers.iter().filter(move |(_, clock)| distance_of(*clock, stamp) <= distance);
         near.map(|(node, _)| *node)
     }
 
-    /// The same readings in another count of time.
+    /// Converts every reading to another time base.
     pub(super) fn map(self, to: impl Fn(Timestamp) -> Timestamp) -> Self {
         Self { answers: self.answers.into_iter().map(|(node, clock)| (node, to(clock))).collect(), ..self }
     }
 
-    /// For operators: whether a majority of all voters agrees.
+    /// Summarizes the readings for operators, including whether a majority of all voters agrees on the time.
     pub(crate) fn summary(&self) -> VotersClocks {
         let agreed = self.lower_median().filter(|median| self.has_majority_near(*median, AGREEMENT));
         let mut read: Vec<_> = self.answers.iter().map(|(node, clock)| (NodeId(*node), *clock)).collect();
@@ -84,7 +86,7 @@ impl Readings {
     }
 }
 
-/// How far two points are apart.
+/// Returns the absolute difference between two timestamps.
 pub(super) fn distance_of(one: Timestamp, other: Timestamp) -> Duration {
     one.since(other).max(other.since(one))
 }

@@ -1,5 +1,5 @@
-//! The task that starts the clock when this server begins to lead, keeps it near the others' clocks, and keeps the log's time
-//! going when nothing else is written.
+//! The task that drives the leader clock. It starts the clock when this server becomes the leader, keeps it close to
+//! the voters' clocks, and advances cluster time while the log is idle.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,12 +27,12 @@ use crate::{
     type_config::{Commands, Completion, LeaderId, TypeConfig},
 };
 
-/// The log's time moves at least this often.
+/// Maximum time between log entries. An idle leader then commits an empty entry to advance cluster time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// How long a new leader waits before it asks again after a majority did not answer.
+/// Delay before a new leader polls the voters' clocks again after a majority failed to respond.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// What the task works with.
+/// The background task that drives the leader clock.
 pub(crate) struct ClockTask {
     pub(crate) me: NodeId,
     pub(crate) clock: Arc<LeaderClock>,
@@ -40,22 +40,22 @@ pub(crate) struct ClockTask {
     pub(crate) voters: Voters,
     pub(crate) published: Arc<Published>,
     pub(crate) leadership: watch::Receiver<Leadership>,
-    /// How often the other clocks are asked.
+    /// Interval between polls of the voters' clocks.
     pub(crate) ask_every: Duration,
-    /// How long a leader leads at least.
+    /// Minimum time that a server stays leader before it transfers leadership because of clock skew.
     pub(crate) lead_at_least: Duration,
 }
 
-/// How a term of leading went on.
+/// The reason why the leader clock stopped running.
 enum Next {
-    /// Another one leads, or another term has begun.
+    /// Another server is the leader, or a new term has begun.
     Lost,
-    /// The clock begins anew.
+    /// The clock must restart from a new median.
     Restart,
 }
 
 impl ClockTask {
-    /// Runs as long as the replica does.
+    /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
         loop {
             let leading = |leadership: &Leadership| leadership.role == Role::Leader;
@@ -75,14 +75,14 @@ impl ClockTask {
         }
     }
 
-    /// Leads one term; ends only when openraft refuses to write.
+    /// Drives the clock for one term as leader. Returns only when openraft rejects a write.
     async fn lead(&self, term: u64) {
         let leader = LeaderId { term, node_id: self.me.0 };
         loop {
             let Some((first, news)) = self.first_stamp().await else { return };
             let since = Instant::now();
             if !self.write(leader, first, news).await {
-                // The term is over, or not yet begun in openraft's eyes: the next look decides.
+                // The term is over, or openraft does not consider it started yet. Retry to find out which.
                 sleep(ASK_AGAIN).await;
                 continue;
             }
@@ -94,13 +94,16 @@ impl ClockTask {
         }
     }
 
-    /// The time now, when the clock showed `first` at `since`: at least that of the whole log. A server may have been elected, and may
-    /// have taken its first stamp, before it had applied the end of its log; now it has.
+    /// Returns the time at which to start the clock: `first` plus the time elapsed since `since`, but no earlier than
+    /// the last applied entry.
+    ///
+    /// A new leader may have chosen `first` before it had applied its whole log. By now it has.
     fn goes_on_from(&self, first: Timestamp, since: Instant) -> Timestamp {
         first.plus(since.elapsed()).max(self.stamp_of_log())
     }
 
-    /// The lower median of a majority's clocks, but not before what this server has applied, and what is to be recorded of that.
+    /// Returns a new leader's first timestamp: the lower median of a majority's clocks, but no earlier than the last
+    /// applied entry. Also returns the proposal, if any, that records the resulting clock offset.
     async fn first_stamp(&self) -> Option<(Timestamp, Vec<Proposal>)> {
         loop {
             if let Some(median) = self.ask().await.lower_median() {
@@ -114,7 +117,8 @@ impl ClockTask {
         }
     }
 
-    /// Keeps the log's time going, and near the median.
+    /// Advances cluster time and keeps the leader clock close to the median, until leadership is lost or the clock must
+    /// restart.
     async fn keep(&self, leader: LeaderId) -> Next {
         let started = Instant::now();
         let mut ask_at = started + self.ask_every;
@@ -147,8 +151,9 @@ impl ClockTask {
         }
     }
 
-    /// Slews towards the median; says whether somebody else must lead: no majority's clocks are near the stamps, and a new
-    /// beginning would be nearer (it is not when the log itself is ahead of every clock).
+    /// Slews the clock toward the median. Returns `true` if leadership should be transferred, because no majority of
+    /// clocks is close to the leader clock and a new leader would start closer. A transfer does not help if the log
+    /// itself is ahead of every clock.
     fn steer(&self, readings: &Readings) -> bool {
         let (Some(median), Some((_, stamp))) = (readings.lower_median(), self.clock.stamp()) else { return false };
         let has_majority = readings.has_majority_near(stamp, AGREEMENT);
@@ -156,8 +161,9 @@ impl ClockTask {
         if has_majority {
             return false;
         }
-        tracing::warn!(%stamp, %median, "no majority of the servers' clocks is within 5 s of the log's time");
-        // A new leader would begin at the log's last stamp. That lags by up to `IDLE_MAX`, which is no reason to hand over again and again.
+        tracing::warn!(%stamp, %median, "no majority of the servers' clocks is within 5 s of cluster time");
+        // A new leader would start no earlier than the log's last timestamp. That timestamp lags by up to `IDLE_MAX`,
+        // which must not cause repeated leadership transfers.
         median >= self.stamp_of_log() && distance_of(median, stamp) > AGREEMENT
     }
 
@@ -165,44 +171,45 @@ impl ClockTask {
         let Some(median) = readings.lower_median() else { return Next::Restart };
         let successor = readings.near(median, AGREEMENT).find(|node| *node != self.me.0);
         let Some(successor) = successor else { return Next::Restart };
-        tracing::warn!(successor, "leadership is handed over: this leader's stamps are not those of a majority");
+        tracing::warn!(successor, "transferring leadership: this leader's timestamps disagree with the clocks of a majority");
         match self.raft.trigger().transfer_leader(successor).await {
             Ok(()) => sleep(self.lead_at_least).await,
             Err(error) => tracing::warn!(%error, "openraft has stopped"),
         }
-        // Still here: nobody took over.
+        // This task is still running, so no other server took over.
         Next::Restart
     }
 
-    /// Commits an entry for its stamp, with what is new of the clocks.
+    /// Commits an entry that carries the timestamp `stamp` and any clock offset proposals. Returns `true` on success.
     async fn write(&self, leader: LeaderId, stamp: Timestamp, proposals: Vec<Proposal>) -> bool {
         let level = self.published.current().state.feature_level();
         let entry = Entry { stamp, proposals };
         let bytes =
-            stored::encode(Kind::Commands, Schema::of(level), &entry).expect("an entry of one command is small");
+            stored::encode(Kind::Commands, Schema::of(level), &entry).expect("an entry with at most one command is below the size limit");
         let (done, written) = oneshot::channel();
         let completion = Completion::new(move |result: ClientWriteResult<TypeConfig>| {
-            // The task may be gone.
+            // The receiving task may have been cancelled.
             let _ = done.send(result.is_ok());
         });
         let sent = self.raft.write(Commands(bytes.into())).with_leader(leader).responder(completion).await;
         sent.is_ok() && written.await.unwrap_or(false)
     }
 
-    /// What the clocks of the voters show, as stamps.
+    /// Polls the voters' wall clocks and converts the readings to entry timestamps.
     async fn ask(&self) -> Readings {
         let readings = self.voters.read_clocks().await;
         let applied = self.published.current();
         readings.map(|clock| applied.state.clock().stamp_of(clock))
     }
 
-    /// The log's time as a stamp.
+    /// Returns the cluster time of the applied state, converted to an entry timestamp.
     fn stamp_of_log(&self) -> Timestamp {
         let state = &self.published.current().state;
         state.clock().stamp_of(state.now())
     }
 
-    /// What the log should record of how far a stamp is ahead of the clocks.
+    /// Returns a proposal that records how far `stamp` is ahead of `median`, if the offset in the replicated state is
+    /// out of date.
     fn news(&self, stamp: Timestamp, median: Timestamp) -> Vec<Proposal> {
         let news = self.published.current().state.news_of_clocks(stamp.since(median));
         news.map(|command| Proposal { proposer: self.me, command }).into_iter().collect()

@@ -1,4 +1,4 @@
-//! The clocks of the voters, asked over the network.
+//! Polls the voters' wall clocks over the network.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,11 +12,11 @@ use tokio::{
 use super::median::Readings;
 use crate::{network::Links, ports::WallClock, status::Leadership};
 
-/// How long the rest is waited for once a majority's clocks have answered: of two answers the earlier counts, of three the middle one, so
-/// a third that is only a little slower is worth it.
+/// Time to wait for the remaining voters once a majority has responded. The lower median of two readings is just the
+/// earlier one, so a slightly slower third reading is worth waiting for.
 const REST_WAIT: Duration = Duration::from_millis(300);
 
-/// Who is asked, and how.
+/// Polls the wall clocks of the current voters.
 #[derive(Clone)]
 pub(crate) struct Voters {
     pub(crate) me: NodeId,
@@ -26,7 +26,7 @@ pub(crate) struct Voters {
 }
 
 impl Voters {
-    /// Asks every voter for its clock.
+    /// Reads the wall clock of every reachable voter.
     pub(crate) async fn read_clocks(&self) -> Readings {
         let (voters, addresses) = {
             let leadership = self.leadership.borrow();
@@ -70,8 +70,8 @@ impl Voters {
             Some(async move {
                 let sent = Instant::now();
                 let clock = links.read_clock(node, &address).await;
-                let clock = clock.inspect_err(|status| tracing::debug!(node, status = %crate::error_chain::describe(status), "a clock does not answer"));
-                // It was read somewhere in the round trip: half of it ago is the best guess.
+                let clock = clock.inspect_err(|status| tracing::debug!(node, status = %crate::error_chain::describe(status), "cannot read a voter's clock"));
+                // The voter read its clock at some point during the round trip. The midpoint is the best estimate.
                 let read_at = sent + sent.elapsed() / 2;
                 Some((node, Timestamp(clock.ok()?), read_at))
             })

@@ -1,4 +1,5 @@
-//! Opening the log: everything is read and verified once, before anybody relies on it. Damage is an error with a name.
+//! Opens the Raft log. The whole log is read and verified before it is used, and each kind of corruption is reported as
+//! a specific error.
 
 use std::sync::Arc;
 
@@ -17,61 +18,56 @@ use crate::{
     type_config::{LogId, entry_from_stored, log_id_from_stored, vote_from_stored},
 };
 
-/// Why the log cannot be opened or written.
+/// An error from opening or writing the Raft log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The engine fails, or holds something damaged.
+    /// The storage engine failed or holds corrupt data.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The high-water file and the store do not go together.
+    /// The high-water file is unusable or does not match the log.
     #[error(transparent)]
     HighWater(#[from] HighWaterError),
-    /// A stored entry is not what was written.
-    #[error("entry {index} of the log is damaged")]
+    /// A stored entry is corrupt.
+    #[error("entry {index} of the Raft log is damaged")]
     Entry {
-        /// Where it is.
         index: u64,
-        /// What is wrong.
         source: DecodeError,
     },
-    /// An entry holds another one.
-    #[error("entry {found} is stored in the place of entry {index}")]
+    /// An entry's own index differs from the index that it is stored under.
+    #[error("Raft log entry {found} is stored under the wrong index {index}")]
     Misplaced {
-        /// Where it is.
+        /// The index that the entry is stored under.
         index: u64,
-        /// What it says.
+        /// The index in the entry's log ID.
         found: u64,
     },
-    /// An entry's membership is none.
-    #[error("the membership in entry {index} is not one: {reason}")]
+    /// An entry contains an invalid membership.
+    #[error("the membership in Raft log entry {index} is invalid: {reason}")]
     Membership {
-        /// Where it is.
         index: u64,
-        /// What is wrong.
         reason: String,
     },
-    /// A record beside the log is not what was written.
-    #[error("the record `{name}` of the store is damaged")]
+    /// A metadata record is corrupt.
+    #[error("the Raft log's metadata record `{name}` is damaged")]
     Record {
-        /// Which record.
         name: &'static str,
-        /// What is wrong.
         source: DecodeError,
     },
-    /// Something is too large to be written.
-    #[error("an entry or record cannot be encoded")]
+    /// An entry or a metadata record is too large to encode.
+    #[error("a Raft log entry or metadata record cannot be encoded")]
     Encode(#[from] EncodeError),
-    /// No thread for the log.
-    #[error("the log's worker cannot be started")]
+    /// The log's writer thread could not be spawned.
+    #[error("cannot start the Raft log writer thread")]
     Worker(#[source] std::io::Error),
-    /// The log's worker ended early.
-    #[error("the log's worker ended before it had opened the log")]
+    /// The log's writer thread exited before it had opened the log.
+    #[error("the Raft log writer thread exited before it had opened the log")]
     WorkerGone,
 }
 
 impl LogError {
-    /// Whether no later start can read the log either: a disk that fails may come back, and a newer build reads what it wrote. The
-    /// errors of the high-water file bring their own advice.
+    /// Returns `true` if the log is permanently unreadable. I/O errors do not count because the disk may recover, and
+    /// neither does data that a newer build can read. High-water errors are excluded because they include their own
+    /// advice.
     pub(crate) fn is_loss(&self) -> bool {
         match self {
             Self::Engine(EngineError::Database { source, .. }) => matches!(source, sled::Error::Corruption { .. }),
@@ -112,15 +108,16 @@ pub(super) async fn open(owner: Owner, engine: OpenEngine, files: Arc<dyn Files>
         (identity, None) => return make(owner, identity, engine, window, files).await,
     };
     window.vote = content.vote.map(vote_from_stored);
-    // A process that was killed, or that a failing disk ended, may have left entries, a vote and names of files that are in the
-    // operating system alone. From here on they count as this server's.
+    // After a kill or a disk error, the previous process may have left entries, a vote or directory entries only in the
+    // OS page cache. Sync them now, because this server relies on them from here on.
     engine.sync().await?;
     let mut high_water = HighWaterFile::new(files, content);
     high_water.rewrite(last)?;
     Ok((window, engine, high_water))
 }
 
-/// Makes a new store: its identity first, so that a high-water file without one always means a lost log.
+/// Creates a new store. The identity is written first, so a high-water file without a store identity always means that
+/// the log was lost.
 async fn make(
     owner: Owner,
     identity: Option<StoreIdentity>,
@@ -182,7 +179,8 @@ impl Window {
         last.max(self.purged.map(|purged| purged.index))
     }
 
-    /// The committed id as far as the log reaches: it is written without a sync of its own.
+    /// Clamps the committed log ID to the end of the log. It can be ahead of the log because it is written without its
+    /// own sync.
     fn known(&self, committed: LogId) -> Option<LogId> {
         if Some(committed.index) <= self.last_index() {
             return Some(committed);

@@ -1,40 +1,42 @@
-//! How much of the log is kept behind a snapshot, in entries and in bytes, and how it goes in small steps: whoever appends waits for the
-//! worker that deletes.
+//! Decides how much of the log to retain after a snapshot, by entry count and by size. The rest is purged in small
+//! steps, because appends wait while the writer thread deletes entries.
 
 use tokio::{sync::watch, time::Duration};
 
 use super::{LogStore, Window};
 use crate::type_config::entry_bytes;
 
-/// The most entries that go at a time: sled's batches are of 128, and each step costs a sync.
+/// Maximum number of entries purged in one step. sled batches hold 128 changes, and each step costs one sync.
 const STEP_ENTRIES: usize = 256;
-/// The bytes after which a step is large enough: an entry is stored in parts of four KiB, each of which is deleted.
+/// A purge step ends once it covers this many bytes. Entries are stored in 4 KiB parts, and each part is a separate
+/// delete.
 const STEP_BYTES: usize = 1 << 20;
 
-/// What of the log stays behind a snapshot, for followers that lack no more than that.
+/// Limits on the log entries retained after a snapshot covers them, so that lagging followers can catch up from the
+/// log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keep {
-    /// The most entries.
+    /// Maximum number of retained entries.
     pub(crate) entries: u64,
-    /// The most bytes of commands in them.
+    /// Maximum bytes of commands in the retained entries.
     pub(crate) bytes: usize,
-    /// The most bytes that stay for a follower that answers and lacks more.
+    /// Higher byte limit that applies while a responsive follower still needs the entries.
     pub(crate) bytes_for_slow: usize,
 }
 
 impl LogStore {
-    /// The bytes of commands after entry `after`, up to entry `last`.
+    /// Returns the total size of the commands in the entries after `after`, up to and including `last`.
     pub(crate) fn bytes_between(&self, after: Option<u64>, last: u64) -> usize {
         self.window().bytes_between(after, last)
     }
 
-    /// The last of the entries that go next, if the newest snapshot ends with `snapshot`. `needed_after`: a follower lacks what follows
-    /// this entry.
+    /// Returns the last index to purge in the next step, or `None` if nothing should be purged. `snapshot` is the last
+    /// index in the newest snapshot. A follower still needs the entries after `needed_after`.
     pub(crate) fn next_to_purge(&self, snapshot: u64, needed_after: Option<u64>, keep: Keep) -> Option<u64> {
         self.window().next_to_purge(snapshot, needed_after, keep)
     }
 
-    /// Waits until the disk has let go of every entry up to `last`; whether it has in this time.
+    /// Waits until every entry up to `last` is purged from disk. Returns `false` if that takes longer than `within`.
     pub(crate) async fn is_purged(&self, last: u64, within: Duration) -> bool {
         let mut purged: watch::Receiver<Option<u64>> = self.shared.purged.subscribe();
         let gone = purged.wait_for(|purged| purged.is_some_and(|purged| purged >= last));

@@ -1,5 +1,7 @@
-//! The one writer of the log. It takes everything that is queued, writes it, syncs once, then tells everybody. A failed write
-//! ends the process and is never tried again: nobody knows what of it is on the disk.
+//! The Raft log's single writer. It writes all queued entries, syncs once, and then notifies the callers (group
+//! commit).
+//!
+//! A failed write exits the process and is never retried, because it is unknown how much of it reached the disk.
 
 use std::sync::{
     Arc,
@@ -19,37 +21,38 @@ use crate::{
     type_config::{Entry, LogId, TypeConfig, Vote, entry_to_stored, log_id_to_stored, vote_to_stored},
 };
 
-/// The most jobs that one sync answers: it bounds the latency of the first of them, and is more than openraft ever queues.
+/// Maximum number of jobs per sync. It bounds the latency of the first job, and is more than openraft ever queues.
 const JOBS_PER_COMMIT_MAX: usize = 256;
 
-/// Something to write.
+/// A request to the log writer.
 pub(super) enum Job {
-    /// Entries after the last one.
+    /// Appends entries to the log.
     Append { entries: Vec<Entry>, callback: IOFlushed<TypeConfig> },
-    /// A vote.
+    /// Persists a vote.
     Vote { vote: Vote, done: oneshot::Sender<()> },
-    /// Entries after `last` go.
+    /// Deletes the entries after `last`.
     Truncate { last: Option<u64>, done: oneshot::Sender<()> },
-    /// Entries up to `last` go.
+    /// Deletes the entries up to and including `last`.
     Purge { last: LogId, purged: Arc<watch::Sender<Option<u64>>> },
-    /// The last entry known to be committed. Nobody waits for it.
+    /// Records the last entry known to be committed. No caller waits for this write.
     Committed(LogId),
-    /// The high-water file may be old.
+    /// Updates the high-water file if it is due.
     Tick,
-    /// The end.
+    /// Flushes pending writes and stops the writer.
     Stop { done: oneshot::Sender<()> },
 }
 
-/// The engine with what goes beside it.
+/// The log writer, which owns the storage engine and the high-water file.
 pub(super) struct Writer {
     engine: Box<dyn Engine>,
     high_water: HighWaterFile,
     fatal: Fatal,
     size_on_disk: Arc<AtomicU64>,
-    /// The last entry that is durable.
+    /// Index of the last durable entry.
     durable: Arc<AtomicU64>,
-    /// Goes with the next append, or with the next tick if there is none: it saves a wait at start. A crash may lose it, and the
-    /// state then lacks its last entries until there is a leader.
+    /// The committed log ID that is still to be written, with the next append or tick. Persisting it lets a restarted
+    /// server apply entries without waiting for a leader. If a crash loses it, the state lacks the latest entries until
+    /// there is a leader.
     committed: Option<LogId>,
 }
 
@@ -71,7 +74,7 @@ impl Writer {
         Self { engine, high_water, fatal, size_on_disk, durable, committed: None }
     }
 
-    /// Writes until nobody can send any more, or is told to stop.
+    /// Processes jobs until the queue is closed or a `Stop` job arrives.
     pub(super) async fn run(mut self, mut jobs: mpsc::Receiver<Job>) {
         let mut queue = Vec::new();
         self.measure();
@@ -80,7 +83,7 @@ impl Writer {
                 Ok(None) => {}
                 Ok(Some(stopped)) => {
                     drop(self);
-                    // Nobody waits if the replica was dropped meanwhile.
+                    // The receiver is gone if the replica was dropped in the meantime.
                     let _ = stopped.send(());
                     return;
                 }
@@ -89,7 +92,7 @@ impl Writer {
         }
     }
 
-    /// Writes the queue; answers who waits for the end, if it is the end.
+    /// Processes the queued jobs. If one of them is `Stop`, returns its completion sender.
     async fn work(&mut self, queue: &mut Vec<Job>) -> Result<Option<oneshot::Sender<()>>, LogError> {
         let mut group = Group::default();
         for job in queue.drain(..) {
@@ -192,7 +195,7 @@ impl Writer {
         match self.engine.size_on_disk() {
             Ok(bytes) => self.size_on_disk.store(bytes, Ordering::Relaxed),
             Err(error) => {
-                tracing::warn!(error = chain_of(&LogError::from(error)), "the size of the log on disk is unknown")
+                tracing::warn!(error = chain_of(&LogError::from(error)), "cannot determine the size of the Raft log on disk")
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Channels to the other servers, over connections of the dial port. A channel dials when it is used, again and again, and asks
-//! for the address each time.
+//! gRPC channels to the other servers, over connections from the `Dialer`. A channel connects lazily, reconnects as
+//! needed, and looks up the peer's address for each connection attempt.
 
 use std::{
     collections::BTreeMap,
@@ -27,37 +27,40 @@ use crate::{
     ports::{Dialer, PeerDirectory},
 };
 
-/// The one call that a server makes which runs from an old copy: the others say so in their status.
+/// The only RPC that a server excluded from the cluster still sends, so that its peers can report the exclusion in
+/// their status.
 const INTRODUCE: &str = "Introduce";
-/// The window of one HTTP/2 stream: a batch of entries of one MiB does not wait for a round trip.
+/// HTTP/2 flow-control window per stream. It is large enough to send a 1 MiB batch of entries without waiting for a
+/// round trip.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The window of one connection: some streams of that size.
+/// HTTP/2 flow-control window per connection, enough for several full streams.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// A client whose calls say who makes them.
+/// A Raft gRPC client that adds this server's identity to every request.
 pub(crate) type Client = RaftClient<InterceptedService<Channel, Credentials>>;
 
-/// How long connections and calls may take.
+/// Timeouts for connections and RPCs to other servers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkTimings {
-    /// To connect, TLS included.
+    /// Timeout for connecting, including the TLS handshake.
     pub(crate) connect: Duration,
-    /// Between pings, and until one is answered.
+    /// Interval between HTTP/2 keepalive pings, and the timeout of each ping.
     pub(crate) keep_alive: Duration,
-    /// For a short call.
+    /// Timeout for a short RPC.
     pub(crate) call: Duration,
-    /// The longest that nothing of a snapshot moves.
+    /// Maximum time that a snapshot transfer may make no progress.
     pub(crate) snapshot_silence: Duration,
 }
 
-/// The way to the other servers.
+/// Creates and caches gRPC channels to the other servers.
 pub(crate) struct Links {
     me: Identity,
     starts: Arc<Starts>,
     dialer: Arc<dyn Dialer>,
     directory: Arc<dyn PeerDirectory>,
     timings: LinkTimings,
-    /// The channels for short calls, votes and heartbeats. Log entries and snapshots use separate channels, so they never delay these.
+    /// The channels for short RPCs, votes and heartbeats. Log entries and snapshots use separate channels, so they
+    /// never delay these.
     control: Mutex<BTreeMap<u64, (String, Client)>>,
 }
 
@@ -72,27 +75,29 @@ impl Links {
         Self { me, starts, dialer, directory, timings, control: Mutex::default() }
     }
 
-    /// A new channel to `node`. `address` is what the Raft membership says; the directory may know better.
+    /// Creates a channel to `node`. `address` comes from the Raft membership, and a newer address in the peer directory
+    /// overrides it.
     pub(crate) fn connect(self: &Arc<Self>, node: u64, address: String) -> Client {
         self.channel(node, address, self.timings.connect, self.timings.keep_alive)
     }
 
-    /// A new channel for a snapshot. On a slow link a ping waits behind all that was sent before it.
+    /// Creates a channel for a snapshot transfer. It has a longer keepalive timeout, because on a slow link a ping
+    /// queues behind the snapshot data.
     pub(crate) fn connect_for_snapshot(self: &Arc<Self>, node: u64, address: String) -> Client {
         self.channel(node, address, self.timings.connect, self.timings.snapshot_silence / 2)
     }
 
-    /// A new channel that tolerates any latency up to `timeout`, whatever the election timeouts are.
+    /// Creates a channel that tolerates any latency up to `timeout`, regardless of the election timeouts.
     pub(crate) fn connect_for_probe(self: &Arc<Self>, node: u64, address: String, timeout: Duration) -> Client {
         self.channel(node, address, timeout, timeout)
     }
 
-    /// The timeout for opening a connection, including the TLS handshake.
+    /// Returns the timeout for opening a connection, including the TLS handshake.
     pub(crate) fn connect_timeout(&self) -> Duration {
         self.timings.connect
     }
 
-    /// The longest that nothing of a snapshot moves.
+    /// Returns the maximum time that a snapshot transfer may make no progress.
     pub(crate) fn snapshot_silence(&self) -> Duration {
         self.timings.snapshot_silence
     }
@@ -118,7 +123,7 @@ impl Links {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// The shared channel for short calls to `node`.
+    /// Returns the shared channel for short RPCs to `node`.
     pub(crate) fn control(self: &Arc<Self>, node: u64, address: &str) -> Client {
         let mut control = self.control.lock().unwrap_or_else(PoisonError::into_inner);
         match control.get(&node) {
@@ -131,23 +136,23 @@ impl Links {
         }
     }
 
-    /// Asks the leader for an index to read at.
+    /// Requests a read index from the leader, for a linearizable read.
     pub(crate) async fn read_index(self: &Arc<Self>, node: u64, address: &str) -> Result<u64, Status> {
         let mut client = self.control(node, address);
         let call = client.read_index(ReadIndexRequest {});
         let answered = tokio::time::timeout(self.timings.call, call).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner().index)
+        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().index)
     }
 
-    /// Asks a server for its clock, in milliseconds since 1970.
+    /// Reads a server's wall clock, in milliseconds since the Unix epoch.
     pub(crate) async fn read_clock(self: &Arc<Self>, node: u64, address: &str) -> Result<u64, Status> {
         let mut client = self.control(node, address);
         let call = client.read_clock(ReadClockRequest {});
         let answered = tokio::time::timeout(self.timings.call, call).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner().unix_ms)
+        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().unix_ms)
     }
 
-    /// Tells a server of agents, and hears of the same ones.
+    /// Sends the list of agents connected to this server to a peer. Returns those that are also connected to the peer.
     pub(crate) async fn meet_agents(
         self: &Arc<Self>,
         node: u64,
@@ -156,10 +161,10 @@ impl Links {
     ) -> Result<AgentsHere, Status> {
         let mut client = self.control(node, address);
         let answered = tokio::time::timeout(self.timings.call, client.meet_agents(here)).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner())
+        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner())
     }
 
-    /// Tells a server which others this one knows, and hears the same.
+    /// Sends this server's incarnation announcement to a peer and returns the peer's announcement.
     pub(crate) async fn introduce(
         self: &Arc<Self>,
         node: u64,
@@ -168,16 +173,18 @@ impl Links {
     ) -> Result<Introduction, Status> {
         let mut client = self.control(node, address);
         let answered = tokio::time::timeout(self.timings.call, client.introduce(told)).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner())
+        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner())
     }
 }
 
-/// What the other server knew of this one, when it refused this one for an old copy.
+/// Returns the incarnation that a peer has recorded for this server. It is present in `status` if the peer rejected
+/// this server as a stale copy.
 pub(crate) fn known_of(status: &Status) -> Option<KnownStart> {
     known_from_text(status.metadata().get(KNOWN_KEY)?.to_str().ok()?)
 }
 
-/// Whether a call that ended with this status never reached the other server, or was turned away there before it did anything.
+/// Returns `true` if the failed RPC certainly had no effect: it never reached the peer, or the peer rejected it before
+/// processing it.
 pub(crate) fn was_turned_away(status: &Status) -> bool {
     if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument) {
         return true;
@@ -192,13 +199,13 @@ pub(crate) fn was_turned_away(status: &Status) -> bool {
     false
 }
 
-/// The metadata that every call carries.
+/// A gRPC interceptor that adds this server's identity and incarnation to every request.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     node: MetadataValue<Ascii>,
     store: MetadataValue<Ascii>,
     cluster: MetadataValue<Ascii>,
-    /// Who is called.
+    /// Node ID of the receiver.
     to: u64,
     starts: Arc<Starts>,
 }
@@ -215,7 +222,7 @@ impl Credentials {
     }
 }
 
-/// Metadata of digits, hexadecimal digits and hyphens.
+/// Converts `text` to a gRPC metadata value. It must contain only decimal digits, hexadecimal digits and hyphens.
 pub(super) fn value(text: String) -> MetadataValue<Ascii> {
     text.parse().expect("digits, hexadecimal digits and hyphens are ASCII")
 }

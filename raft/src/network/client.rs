@@ -1,5 +1,5 @@
-//! openraft's network: what it sends to one other server. Every call has a timeout, and every
-//! failure is `Unreachable`, so that openraft backs off at once.
+//! The client side of openraft's network layer. Every RPC has a timeout. Every failure is reported as `Unreachable`, so
+//! that openraft backs off immediately.
 
 use std::{
     error::Error,
@@ -43,14 +43,14 @@ use crate::{
     type_config::{SnapshotMeta, TypeConfig, Vote},
 };
 
-/// Makes the connections that openraft asks for.
+/// The factory that creates openraft's clients for other servers.
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     pub(crate) snapshots: Snapshots,
     pub(crate) published: Arc<Published>,
-    /// The snapshots that go to other servers.
+    /// Outgoing snapshot transfers.
     pub(crate) sending: Arc<Transfers>,
-    /// The last entry that is to go, although followers that stream the log may lack it.
+    /// Index up to which the log is waiting to be purged, even though streaming followers may still lack those entries.
     pub(crate) purging: Arc<AtomicU64>,
     pub(crate) starts: Arc<Starts>,
 }
@@ -62,7 +62,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         self.peer(target, node, self.links.connect(target, node.addr.clone()))
     }
 
-    /// Uses the open connection: a new leader's first heartbeat must arrive before its voters start another election.
+    /// Reuses the open control connection, because a new leader's first heartbeat must arrive before its voters start
+    /// another election.
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
         self.peer(target, node, self.links.control(target, &node.addr))
     }
@@ -89,7 +90,7 @@ impl Network {
     }
 }
 
-/// One other server.
+/// openraft's client for one other server.
 pub(crate) struct Peer {
     node: NodeId,
     client: Client,
@@ -104,21 +105,21 @@ pub(crate) struct Peer {
     starts: Arc<Starts>,
 }
 
-/// Why what was sent to another server ends here.
+/// The reason why this server aborted a log stream or a snapshot transfer to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum GivenUp {
-    /// The follower is slower than the log grows: only a snapshot brings it further.
-    #[error("the server has entries up to {matched}, and the log goes up to {purging}")]
+    /// The follower cannot keep up with the log and needs a snapshot.
+    #[error("the follower needs a snapshot: it has entries up to {matched}, but the log is being purged up to entry {purging}")]
     LeftBehind {
-        /// The last entry that it has.
+        /// Index of the follower's last entry.
         matched: u64,
-        /// The last entry that is to go.
+        /// Index up to which the log is being purged.
         purging: u64,
     },
-    /// Nothing of a snapshot moves any more.
-    #[error("nothing of the snapshot has moved for {}", carrack_authority::time::readable(*.silence_max))]
+    /// The snapshot transfer has stalled.
+    #[error("the snapshot transfer has made no progress for {}", carrack_authority::time::readable(*.silence_max))]
     StoodStill {
-        /// The longest silence.
+        /// The stall timeout that was exceeded.
         silence_max: Duration,
     },
 }
@@ -129,7 +130,7 @@ fn unreachable<E: Error + 'static>(error: E) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-/// Waits for an answer for as long as openraft allows.
+/// Waits for a response until openraft's hard timeout, and decodes it.
 async fn call<T: DeserializeOwned + Wire>(
     option: &RPCOption,
     answer: impl Future<Output = Result<Response<Message>, Status>>,
@@ -138,12 +139,12 @@ async fn call<T: DeserializeOwned + Wire>(
     decode(answer.into_inner()).map_err(unreachable)
 }
 
-/// Who answers. Releases of the first feature level do not say it.
+/// Returns the responder's incarnation from the response metadata. Releases at feature level 1 do not send it.
 fn start_of<T>(answers: &Response<T>) -> Option<Shown> {
     Shown::from_text(answers.metadata().get(START_KEY)?.to_str().ok()?)
 }
 
-/// What every server reads now.
+/// Returns the message encoding that every server can read at the current feature level.
 fn spoken(published: &Published) -> Spoken {
     Spoken::at(published.current().state.feature_level())
 }
@@ -168,7 +169,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // The first request is taken before anything is dialled: openraft backs off inside its stream of requests.
+            // Wait for the first request before connecting, because openraft implements its backoff inside the request
+            // stream.
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as _) };
             let requests = stream::iter([first]).chain(input);
             // A request that cannot be encoded ends the stream, and openraft starts another.
@@ -182,7 +184,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             self.starts.meet(self.node, shown, None).await.map_err(unreachable)?;
             let (node, starts, purging) = (self.node.0, self.starts.clone(), self.purging.clone());
             let answers = answers.into_inner().map(move |answer| {
-                // A leader that takes no part any more commits nothing, and falls silent.
+                // A leader that has been excluded from the cluster must not commit entries, so it ends the stream.
                 starts.check_own().map_err(unreachable)?;
                 let answer: StreamAppendResult<TypeConfig> = answer.and_then(decode).map_err(unreachable)?;
                 if let (Ok(Some(last)), Some(shown)) = (&answer, shown) {
@@ -219,12 +221,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let under_way = self.sending.begin(server, last, Some(bytes));
         let messages = self.snapshot_messages(vote, snapshot.meta, stored, under_way.moving()).map_err(broken)?;
-        tracing::info!(%server, last, bytes, "a snapshot goes to a server that the log does not reach");
+        tracing::info!(%server, last, bytes, "sending a snapshot to a server that is too far behind to catch up from the log");
         let silence_max = self.silence_max;
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            // However long it takes: it ends when nothing moves.
+            // The transfer has no overall deadline. It is aborted only if it stalls.
             () = under_way.stands_still(silence_max) => Err(unreachable(GivenUp::StoodStill { silence_max })),
             answer = self.client.install_snapshot(messages) => {
                 answer.map_err(unreachable).and_then(|answer| decode(answer.into_inner()).map_err(unreachable))
@@ -233,9 +235,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         match &answer {
             Ok(_) => {
                 under_way.arrived();
-                tracing::info!(%server, last, bytes, "the snapshot is there");
+                tracing::info!(%server, last, bytes, "snapshot transfer completed");
             }
-            Err(error) => tracing::warn!(%server, last, bytes, %error, "the snapshot did not arrive: it is sent again"),
+            Err(error) => tracing::warn!(%server, last, bytes, %error, "snapshot transfer failed and will be retried"),
         }
         answer.map_err(|error| match error {
             RPCError::Unreachable(error) => StreamingError::Unreachable(error),
@@ -257,7 +259,7 @@ impl Peer {
         spoken(&self.published).encode(value).map_err(unreachable)
     }
 
-    /// The snapshot as messages: the vote with the description, then the file in pieces.
+    /// Returns the snapshot as a stream of messages: first the vote and the snapshot metadata, then the file in chunks.
     fn snapshot_messages(
         &self,
         vote: Vote,
@@ -268,9 +270,9 @@ impl Peer {
         let spoken = spoken(&self.published);
         let head = spoken.encode(&(vote, meta))?;
         let pieces = ReceiverStream::new(self.snapshots.pieces(stored)?);
-        // A piece that cannot be read ends the stream early; the receiver sees that the end is missing.
+        // A read error ends the stream early. The receiver detects that the snapshot is truncated.
         let pieces = pieces.map(move |piece| {
-            let piece = piece.inspect_err(|error| tracing::error!(%error, "a snapshot cannot be read")).ok()?;
+            let piece = piece.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot file to send it")).ok()?;
             moving.add(piece.len());
             spoken.encode(&bytes::Bytes::from(piece)).ok()
         });
@@ -288,7 +290,7 @@ fn check_not_left_behind(answer: &StreamAppendResult<TypeConfig>, purging: u64) 
 
 fn is_ok(message: &Result<Message, stored::EncodeError>) -> std::future::Ready<bool> {
     if let Err(error) = message {
-        tracing::error!(%error, "entries cannot be sent");
+        tracing::error!(%error, "cannot encode log entries for a follower");
     }
     std::future::ready(message.is_ok())
 }

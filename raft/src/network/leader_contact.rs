@@ -1,5 +1,5 @@
-//! When another server last spoke here as the leader. openraft goes on naming a leader that has fallen silent until the next one is
-//! elected, and without a majority none is.
+//! Tracks when this server last received a message from the leader. openraft keeps reporting an unreachable leader
+//! until a new one is elected, which never happens without a quorum.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -9,24 +9,25 @@ use std::{
 use carrack_authority::id::NodeId;
 use tokio::time::Instant;
 
-/// The last server that spoke as the leader, and when.
+/// The last leader that contacted this server, and the time of that contact.
 #[derive(Debug, Default)]
 pub(crate) struct Heard(Mutex<Option<(NodeId, Instant)>>);
 
 impl Heard {
-    /// A message of this server as the leader came now.
+    /// Records that a message from `leader` has just arrived.
     pub(crate) fn note(&self, leader: NodeId) {
         *self.lock() = Some((leader, Instant::now()));
     }
 
-    /// How long ago this server spoke as the leader; `None`: never, or another one has since.
+    /// Returns the time since the last message from `leader`. Returns `None` if there was none, or if another leader
+    /// has sent one since.
     pub(crate) fn since(&self, leader: NodeId) -> Option<Duration> {
         let last = *self.lock();
         last.filter(|(last, _)| *last == leader).map(|(_, at)| at.elapsed())
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(NodeId, Instant)>> {
-        // A pair of two words is whole whenever the lock is free.
+        // Lock poisoning is harmless: each update is a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,7 @@
-//! The service that the other servers call. The connection has authenticated the peer; each call must come from the store that is
-//! recorded for it, and each message must speak for it.
+//! The gRPC service that the other servers of the datacenter call.
+//!
+//! The TLS layer has already authenticated the peer. In addition, each request must come from the store recorded for
+//! that peer, and each Raft message must name that peer as its sender.
 
 use std::{
     pin::Pin,
@@ -43,17 +45,17 @@ use crate::{
     type_config::{SnapshotMeta, TypeConfig, Vote},
 };
 
-/// The longest that a forwarded command may wait for its outcome here.
+/// Maximum time that this server waits for the outcome of a forwarded command.
 const FORWARD_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The server at the other end of a connection. The TLS layer puts it into each request's extensions.
+/// The authenticated server at the other end of a connection. The TLS layer inserts it into each request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerServer {
-    /// The node id in its certificate.
+    /// The node ID in the peer's certificate.
     pub node: NodeId,
 }
 
-/// The service of one replica.
+/// The Raft gRPC service of one replica.
 pub struct RpcService {
     core: Arc<Core>,
     directory: Arc<dyn PeerDirectory>,
@@ -69,7 +71,8 @@ impl RpcService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// The peer, after every check that does not need the message.
+    /// Checks the caller's identity and incarnation, and returns its node ID. Checks that need the message body come
+    /// later.
     fn peer<'a, T>(&'a self, request: &Request<T>) -> impl Future<Output = Result<NodeId, Status>> + Send + use<'a, T> {
         let caller = self.caller(request);
         let shown = text(request, START_KEY).and_then(Shown::from_text);
@@ -81,13 +84,14 @@ impl RpcService {
         }
     }
 
-    /// The server that the connection and the metadata name, if it is a member with this store.
+    /// Returns the caller's node ID. Fails unless the request metadata matches the client certificate and the caller is
+    /// a member with the recorded store.
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let peer = request.extensions().get::<PeerServer>();
-        let peer = peer.ok_or_else(|| Status::unauthenticated("the connection has no server certificate"))?.node;
+        let peer = peer.ok_or_else(|| Status::unauthenticated("the connection was not authenticated with a server certificate"))?.node;
         let node: u64 = field(request, NODE_KEY)?;
         if NodeId(node) != peer {
-            let text = format!("server {peer} does not speak for server {node}");
+            let text = format!("the connection is authenticated as server {peer}, but the request claims to come from server {node}");
             return Err(Status::permission_denied(text));
         }
         let (store, cluster): (StoreId, Uuid) = (field(request, STORE_KEY)?, field(request, CLUSTER_KEY)?);
@@ -102,7 +106,7 @@ impl RpcService {
         moving: &Moving,
     ) -> Result<Received, Status> {
         let place = self.core.receiving_places.try_acquire();
-        let _place = place.map_err(|_| Status::resource_exhausted("other snapshots are being received"))?;
+        let _place = place.map_err(|_| Status::resource_exhausted("this server is already receiving the maximum number of snapshots"))?;
         let (pieces, received) = self.core.snapshots.receive(meta).map_err(internal)?;
         while let Some(message) = self.next_of_snapshot(&mut messages).await? {
             let piece: Bytes = decode(message)?;
@@ -121,12 +125,12 @@ impl RpcService {
         })
     }
 
-    /// The next message of a snapshot. However long all of it takes, it ends when nothing arrives.
+    /// Receives the next message of a snapshot transfer. The transfer has no overall deadline, but fails if it stalls.
     async fn next_of_snapshot(&self, messages: &mut Streaming<Message>) -> Result<Option<Message>, Status> {
         let silence_max = self.core.snapshot_silence;
         timeout(silence_max, messages.message()).await.unwrap_or_else(|_| {
             Err(Status::deadline_exceeded(format!(
-                "nothing of the snapshot has arrived for {}",
+                "no snapshot data has arrived for {}",
                 carrack_authority::time::readable(silence_max)
             )))
         })
@@ -151,7 +155,8 @@ fn text<'a, T>(request: &'a Request<T>, key: &'static str) -> Option<&'a str> {
     request.metadata().get(key).and_then(|value| value.to_str().ok())
 }
 
-/// The answer to a server that is not met; one that runs from an old copy hears what was known of it.
+/// Converts a failed incarnation check to a gRPC status. A caller that runs from a stale copy also receives the
+/// incarnation recorded for it.
 fn unmet(reason: Unmet) -> Status {
     let text = reason.to_string();
     match reason {
@@ -170,7 +175,7 @@ fn unmet(reason: Unmet) -> Status {
 
 fn field<T, V: std::str::FromStr>(request: &Request<T>, key: &'static str) -> Result<V, Status> {
     let value = text(request, key).and_then(|text| text.parse().ok());
-    value.ok_or_else(|| Status::unauthenticated(format!("the metadata {key} is missing or malformed")))
+    value.ok_or_else(|| Status::unauthenticated(format!("the gRPC metadata {key} is missing or malformed")))
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {
@@ -178,34 +183,34 @@ fn internal(error: impl std::fmt::Display) -> Status {
 }
 
 impl Core {
-    /// The value of a message, and the form in which it is answered.
+    /// Decodes a Raft message. Also returns its encoding, which the response must use.
     fn read<T: DeserializeOwned + Wire>(&self, message: Message) -> Result<(Spoken, T), Status> {
         let spoken = Spoken::of(&message);
         if spoken > Spoken::at(self.supports) {
-            return Err(Status::invalid_argument("a message in the form of a newer release"));
+            return Err(Status::invalid_argument("the message uses the encoding of a newer release"));
         }
         Ok((spoken, decode(message)?))
     }
 }
 
 impl Core {
-    /// Refuses a leader whose log is of another history, and every leader once this server takes no part: a stream outlasts the check at its
-    /// beginning.
+    /// Rejects an append if the leader's log conflicts with a committed entry, or if this server is excluded from the
+    /// cluster. It runs for every message, because a stream can outlive the check made when it opened.
     async fn check_history(&self, leader: NodeId, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
         self.starts.check_own().map_err(unmet)?;
         let Some(index) = self.contradicted(append) else { return Ok(()) };
         self.starts.contradict(leader, index).await;
-        Err(Status::failed_precondition(format!("entry {index} is committed here, and another one there")))
+        Err(Status::failed_precondition(format!("the leader's log entry {index} conflicts with the entry that the follower has committed")))
     }
 }
 
-/// The message, if its vote is the peer's own.
+/// Returns `message` if `vote` names the authenticated peer. This prevents a peer from impersonating another server.
 fn own<T>(peer: NodeId, vote: &Vote, message: T) -> Result<T, Status> {
     let speaker = NodeId(vote.leader_id.node_id);
     if speaker == peer {
         return Ok(message);
     }
-    Err(Status::permission_denied(format!("server {peer} sent a message of server {speaker}")))
+    Err(Status::permission_denied(format!("server {peer} sent a message that claims to come from server {speaker}")))
 }
 
 #[tonic::async_trait]
@@ -228,7 +233,7 @@ impl Raft for RpcService {
         let mut messages = request.into_inner();
         let refused = Arc::new(Mutex::new(None));
         let (refusal, core) = (refused.clone(), self.core.clone());
-        // The form of the last request: whoever has sent one in the new form reads both.
+        // Responses use the encoding of the latest request. A leader that has sent protobuf can read both encodings.
         let is_new_form = Arc::new(AtomicBool::new(false));
         let answers_new_form = is_new_form.clone();
         let requests = async_stream::stream! {
@@ -255,7 +260,8 @@ impl Raft for RpcService {
                 }
             }
         };
-        // openraft looks at its own end only when the leader sends something, and the leader may have nothing to send.
+        // End the streams on shutdown. openraft notices its own shutdown only on the next message, and the leader may
+        // have none to send.
         let requests = requests.take_until(self.core.stopped());
         let answers = self.core.raft.stream_append(Box::pin(requests)).take_until(self.core.stopped());
         let answers = async_stream::stream! {
@@ -294,14 +300,14 @@ impl Raft for RpcService {
         let peer = self.peer(&request).await?;
         let mut messages = request.into_inner();
         let head = self.next_of_snapshot(&mut messages).await?;
-        let head = head.ok_or_else(|| Status::invalid_argument("an empty stream"))?;
+        let head = head.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         let (spoken, (vote, meta)) = self.core.read::<(Vote, SnapshotMeta)>(head)?;
         own(peer, &vote, ())?;
         let last = meta.last_log_id.map_or(0, |last| last.index);
         let under_way = self.core.receiving.begin(peer, last, None);
         let received = self.receive(meta.clone(), messages, &under_way.moving()).await;
         let received = received.inspect_err(|status| {
-            tracing::warn!(from = %peer, last, reason = status.message(), "a snapshot did not arrive whole: it comes again");
+            tracing::warn!(from = %peer, last, reason = status.message(), "received an incomplete snapshot; the leader will send it again");
         })?;
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received(Box::new(received)) };
         let answer: SnapshotResponse<TypeConfig> =
@@ -324,11 +330,11 @@ impl Raft for RpcService {
         let commands: Vec<Command> =
             stored::decode(Kind::Forward, &commands).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if commands.len() > FORWARD_COMMANDS_MAX {
-            let text = format!("{} commands; the most is {FORWARD_COMMANDS_MAX}", commands.len());
+            let text = format!("the request forwards {} commands, but the limit is {FORWARD_COMMANDS_MAX}", commands.len());
             return Err(Status::invalid_argument(text));
         }
         if !commands.iter().all(Command::is_forwardable) {
-            return Err(Status::permission_denied("one of the commands is the leader's own and is not forwarded"));
+            return Err(Status::permission_denied("the request contains a command that only the leader may propose, and that cannot be forwarded"));
         }
         let answers = self.forward_all(peer, commands, Duration::from_millis(wait_ms.into())).await;
         let level = self.core.level().max(FeatureLevel(reads));
@@ -340,7 +346,7 @@ impl Raft for RpcService {
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Answer<ReadIndexResponse> {
         self.peer(&request).await?;
         let index = self.core.local_read_index().await;
-        let index = index.ok_or_else(|| Status::failed_precondition("this server does not lead"))?;
+        let index = index.ok_or_else(|| Status::failed_precondition("this server is not the leader"))?;
         Ok(Response::new(ReadIndexResponse { index }))
     }
 
@@ -352,7 +358,7 @@ impl Raft for RpcService {
     async fn meet_agents(&self, request: Request<AgentsHere>) -> Answer<AgentsHere> {
         self.peer(&request).await?;
         let registry = self.core.agents.get();
-        let registry = registry.ok_or_else(|| Status::unavailable("this server has just started"))?;
+        let registry = registry.ok_or_else(|| Status::unavailable("this server is still starting"))?;
         Ok(Response::new(registry.meet(request.into_inner())))
     }
 

@@ -1,4 +1,4 @@
-//! Snapshots on their way between two servers: how far each is, for status and log, and whether one stands still.
+//! Tracks the progress of snapshot transfers between servers, for status output, logging and stall detection.
 
 use std::{
     collections::BTreeMap,
@@ -12,42 +12,42 @@ use std::{
 use carrack_authority::id::NodeId;
 use tokio::time::{Instant, sleep};
 
-/// How often the log tells how far a snapshot is.
+/// Interval between log messages about a transfer's progress.
 const TOLD_EVERY: Duration = Duration::from_secs(10);
 
-/// A snapshot on its way.
+/// The progress of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
-    /// The last entry in it.
+    /// Index of the last log entry in the snapshot.
     pub last: u64,
-    /// How many of its bytes have left the sender, or have arrived at the receiver.
+    /// Bytes sent or received so far.
     pub bytes: u64,
-    /// How many it has; only its sender knows.
+    /// Total size of the snapshot. Only the sender knows it.
     pub bytes_in_all: Option<u64>,
-    /// How long it has been on its way.
+    /// Time since the transfer began.
     pub since: Duration,
 }
 
-/// The snapshots that this server sends, or those that it receives: at most one for each other server.
+/// The active snapshot transfers in one direction, outgoing or incoming. There is at most one per peer.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     moving: Mutex<BTreeMap<NodeId, Arc<Moving>>>,
-    /// When the last one arrived at each server.
+    /// When each peer last finished receiving a snapshot.
     arrived: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
-/// How far one snapshot is.
+/// The progress counters of one snapshot transfer.
 #[derive(Debug)]
 pub(crate) struct Moving {
     last: u64,
     bytes_in_all: Option<u64>,
     began_at: Instant,
     bytes: AtomicU64,
-    /// When something moved last, in milliseconds since the beginning.
+    /// Time of the last progress, in milliseconds since `began_at`.
     moved_ms: AtomicU64,
 }
 
-/// Keeps a snapshot among the transfers until it is dropped.
+/// A guard that keeps a snapshot transfer registered until it is dropped.
 #[derive(Debug)]
 pub(crate) struct UnderWay {
     transfers: Arc<Transfers>,
@@ -56,7 +56,7 @@ pub(crate) struct UnderWay {
 }
 
 impl Transfers {
-    /// A snapshot begins its way to or from `peer`.
+    /// Registers a new snapshot transfer to or from `peer`.
     pub(crate) fn begin(self: &Arc<Self>, peer: NodeId, last: u64, bytes_in_all: Option<u64>) -> UnderWay {
         let (bytes, moved_ms) = (AtomicU64::new(0), AtomicU64::new(0));
         let moving = Arc::new(Moving { last, bytes_in_all, began_at: Instant::now(), bytes, moved_ms });
@@ -64,12 +64,12 @@ impl Transfers {
         UnderWay { transfers: self.clone(), peer, moving }
     }
 
-    /// Those under way, by the server at the other end.
+    /// Returns the active transfers, by peer.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Transfer> {
         self.lock().iter().map(|(peer, moving)| (*peer, moving.transfer())).collect()
     }
 
-    /// How long ago a snapshot arrived at this server; `None`: none has.
+    /// Returns the time since `peer` last finished receiving a snapshot, or `None` if it never has.
     pub(crate) fn arrived(&self, peer: NodeId) -> Option<Duration> {
         lock(&self.arrived).get(&peer).map(Instant::elapsed)
     }
@@ -80,7 +80,7 @@ impl Transfers {
 }
 
 impl Moving {
-    /// Some more bytes have moved.
+    /// Records that `bytes` more bytes were transferred.
     pub(crate) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.moved_ms.store(millis(self.began_at.elapsed()), Ordering::Relaxed);
@@ -101,18 +101,20 @@ impl Moving {
 }
 
 impl UnderWay {
-    /// What counts its bytes.
+    /// Returns the transfer's progress counters.
     pub(crate) fn moving(&self) -> Arc<Moving> {
         self.moving.clone()
     }
 
-    /// All of it is at the other end.
+    /// Records that the peer has received the whole snapshot.
     pub(crate) fn arrived(&self) {
         lock(&self.transfers.arrived).insert(self.peer, Instant::now());
     }
 
-    /// Tells the log how far it is; returns when nothing has moved for `silence_max`. When all of it has left, the receiver still has to
-    /// read and store it: that may take as long as the way did.
+    /// Logs the transfer's progress periodically, and returns once it has made no progress for `silence_max`.
+    ///
+    /// After the last byte is sent, the receiver still has to read and store the snapshot. It is given as long as the
+    /// transfer took, if that is longer than `silence_max`.
     pub(crate) async fn stands_still(&self, silence_max: Duration) {
         loop {
             sleep(TOLD_EVERY.min(silence_max / 4)).await;
@@ -123,7 +125,7 @@ impl UnderWay {
                 return;
             }
             let (server, seconds) = (self.peer, since.as_secs());
-            tracing::info!(%server, last, bytes, bytes_in_all, seconds, "a snapshot is on its way");
+            tracing::info!(%server, last, bytes, bytes_in_all, seconds, "snapshot transfer in progress");
         }
     }
 }
@@ -138,7 +140,7 @@ impl Drop for UnderWay {
 }
 
 fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each change is one operation of the map.
+    // Lock poisoning is harmless: each update is a single map operation.
     map.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -1,4 +1,5 @@
-//! The consensus protocol's messages in protobuf, and openraft's own types in them: what one release adds, another may skip.
+//! Conversions between openraft's message types and protobuf. With protobuf, a release can skip fields that a newer
+//! release has added.
 
 use bytes::Bytes;
 use carrack_proto::{
@@ -16,25 +17,25 @@ use crate::type_config::{
     membership_from_stored, membership_to_stored,
 };
 
-/// What can be a message.
+/// A type that can be sent as a Raft protobuf message.
 pub(super) trait Wire: Sized {
-    /// The kind of the envelope in which feature level 1 has it.
+    /// The envelope kind that carries this type at feature level 1.
     const KIND: Kind = Kind::RaftMessage;
 
-    /// The value as a message.
+    /// Converts the value to its protobuf form.
     fn to_form(&self) -> Form;
-    /// The value of a message; `None`: the message is of another kind, or lacks what it needs.
+    /// Converts from the protobuf form. Returns `None` if the message has a different type or lacks a required field.
     fn from_form(form: Form) -> Option<Self>;
 }
 
-/// A message with this value.
+/// Wraps `value` in a protobuf Raft message.
 pub(super) fn to_message<T: Wire>(value: &T) -> Message {
     Message { envelope: Bytes::new(), form: Some(value.to_form()) }
 }
 
-/// The value of a message.
+/// Decodes a protobuf Raft message, or returns an `InvalidArgument` status.
 pub(super) fn from_form<T: Wire>(form: Form) -> Result<T, Status> {
-    T::from_form(form).ok_or_else(|| Status::invalid_argument("a message of another kind, or one that lacks a part"))
+    T::from_form(form).ok_or_else(|| Status::invalid_argument("the Raft message has an unexpected type or lacks a required field"))
 }
 
 fn id_to_wire(id: &LogId) -> wire::LogId {
@@ -185,7 +186,7 @@ impl Wire for VoteResponse<TypeConfig> {
     }
 }
 
-/// The first message of a snapshot: who sends it, and what it is.
+/// The first message of a snapshot transfer: the sender's vote and the snapshot metadata.
 impl Wire for (Vote, SnapshotMeta) {
     fn to_form(&self) -> Form {
         let (vote, meta) = self;
@@ -208,7 +209,7 @@ impl Wire for (Vote, SnapshotMeta) {
     }
 }
 
-/// A piece of a snapshot's file.
+/// A chunk of a snapshot file.
 impl Wire for Bytes {
     const KIND: Kind = Kind::SnapshotPiece;
 

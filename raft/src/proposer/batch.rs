@@ -1,4 +1,4 @@
-//! The waiting commands, and how many of them go together.
+//! The queue of pending proposals, and how it is split into batches.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{ENTRY_BYTES_MAX, ENTRY_PROPOSALS_MAX, Pending, ProposeError};
 
-/// Commands in the order of their arrival.
+/// Pending proposals in arrival order.
 #[derive(Default)]
 pub(super) struct Waiting {
     queue: VecDeque<Pending>,
@@ -17,7 +17,7 @@ impl Waiting {
         self.queue.extend(pending);
     }
 
-    /// Puts commands back that were sent before the others.
+    /// Returns proposals to the front of the queue, so that they are retried first.
     pub(super) fn put_back(&mut self, pending: Vec<Pending>) {
         for pending in pending.into_iter().rev() {
             self.queue.push_front(pending);
@@ -32,12 +32,12 @@ impl Waiting {
         self.queue.is_empty()
     }
 
-    /// When the first of them has waited long enough.
+    /// Returns the earliest deadline among the queued proposals.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.queue.iter().map(|pending| pending.deadline).min()
     }
 
-    /// The next batch: at least one command, unless none waits.
+    /// Removes and returns the next batch. It has at least one proposal unless the queue is empty.
     pub(super) fn take(&mut self) -> Vec<Pending> {
         let mut bytes = 0;
         let mut count = 0;
@@ -51,19 +51,19 @@ impl Waiting {
         self.queue.drain(..count).collect()
     }
 
-    /// The first command that may be sent to a server of which nobody knows whether it leads.
+    /// Removes and returns the first proposal that can be forwarded to probe whether a server is the leader.
     pub(super) fn take_scout(&mut self) -> Option<Pending> {
         let may_go = |pending: &Pending| !pending.is_forwarded && pending.command.is_forwardable();
         let position = self.queue.iter().position(may_go)?;
         self.queue.remove(position)
     }
 
-    /// Tells those whose deadline has passed.
+    /// Fails the proposals whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant) {
         self.take_if(|pending| pending.deadline <= now, ProposeError::NoLeader);
     }
 
-    /// Takes out those for which `is_out` holds, with this error.
+    /// Removes the proposals that match `is_out` and fails them with `error`.
     pub(super) fn take_if(&mut self, is_out: impl Fn(&Pending) -> bool, error: ProposeError) {
         if !self.queue.iter().any(&is_out) {
             return;

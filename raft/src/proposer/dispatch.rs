@@ -1,4 +1,5 @@
-//! The task that takes waiting commands to where they are decided.
+//! The task that dispatches queued commands. It appends them to the log on the leader, and forwards them to the leader
+//! on other servers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,10 +36,11 @@ use crate::{
     type_config::{Commands, Completion, LeaderId, TypeConfig},
 };
 
-/// How long commands wait after a leader turned them away, unless leadership changes: openraft tells it everybody at its own pace.
+/// Delay before retrying commands that a leader rejected. A leadership change ends the delay early. The delay is needed
+/// because servers learn of a new leader at different times.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The task's state.
+/// The task that dispatches queued commands.
 pub(crate) struct Dispatcher {
     pub(crate) queue: mpsc::Receiver<Pending>,
     pub(crate) raft: Raft,
@@ -50,7 +52,7 @@ pub(crate) struct Dispatcher {
     pub(crate) limits: InFlight,
 }
 
-/// What runs beside the queue.
+/// The runtime state of the dispatcher's loop.
 struct Running {
     dispatcher: Dispatcher,
     waiting: Waiting,
@@ -102,7 +104,7 @@ impl Dispatcher {
 }
 
 impl Running {
-    /// When something has to happen although nothing arrives.
+    /// Returns the next time at which the loop must wake without an event: a deadline, a retry or a leader probe.
     fn wake_at(&self) -> Option<Instant> {
         let has_place = self.forwards < self.dispatcher.limits.forwards;
         let scout_at = self.scout.wake_at().filter(|_| has_place);
@@ -148,7 +150,7 @@ impl Running {
         }
     }
 
-    /// Sends one command to a server that may lead, if commands have got nowhere for long.
+    /// Forwards one command to a server that may be the leader, if commands have been stuck for too long.
     fn scout(&mut self, leadership: &Leadership, now: Instant) {
         if leadership.leader.is_none() && !self.waiting.is_empty() {
             self.scout.stuck(None, now);
@@ -158,14 +160,14 @@ impl Running {
         }
         let Some((node, address)) = self.scout.next(leadership, now) else { return };
         if let Some(pending) = self.waiting.take_scout() {
-            tracing::debug!(node, "a command is sent to a server that may lead");
+            tracing::debug!(node, "probing for the leader by forwarding a command to another server");
             self.send(node, &address, vec![pending]);
         }
     }
 
     async fn write_entries(&mut self) {
         while self.entries < self.dispatcher.limits.entries && !self.waiting.is_empty() {
-            // Not ready: nothing is admitted before the clock's first entry.
+            // The leader accepts no commands until it has committed its first timestamp.
             let Some((leader, stamp)) = self.dispatcher.clock.stamp() else { return };
             let applied = self.dispatcher.published.current();
             let batch = refuse_above_level(&applied, self.waiting.take());
@@ -177,8 +179,9 @@ impl Running {
             match encode_entry(stamp, flight.pending(), applied.state.feature_level()) {
                 Ok(bytes) => write(&self.dispatcher.raft, leader, bytes, flight).await,
                 Err(error) => {
-                    // Each command was measured when it came; a batch of them is far below an envelope's bound.
-                    tracing::error!(%error, "an entry cannot be encoded");
+                    // This should not happen: each command's size was checked on arrival, and a batch is far below the
+                    // envelope size limit.
+                    tracing::error!(%error, "a Raft log entry cannot be encoded");
                     drop(flight);
                 }
             }
@@ -202,7 +205,8 @@ impl Running {
     }
 }
 
-/// The batch without commands that some server may not be able to read; forwarded ones are looked at here for the first time.
+/// Rejects the commands that need a higher feature level than the datacenter's, because some server may be unable to
+/// decode them. Returns the rest. This is the first such check for forwarded commands.
 fn refuse_above_level(applied: &AppliedState, batch: Vec<Pending>) -> Vec<Pending> {
     let mut writable = Vec::with_capacity(batch.len());
     for pending in batch {
@@ -216,7 +220,8 @@ fn refuse_above_level(applied: &AppliedState, batch: Vec<Pending>) -> Vec<Pendin
     writable
 }
 
-/// [`carrack_authority::command::Entry`] without a copy of its commands; the bytes are the same.
+/// A borrowed version of [`carrack_authority::command::Entry`] that avoids copying the commands. It serializes to the
+/// same bytes.
 #[derive(Serialize)]
 struct BorrowedEntry<'a> {
     stamp: Timestamp,
@@ -240,7 +245,7 @@ pub(super) fn encode_entry(
     stored::encode(Kind::Commands, Schema::of(level), &entry).map(Bytes::from)
 }
 
-/// Hands an entry to openraft; the flight lands when it is applied.
+/// Submits an entry to openraft. `flight` completes when the entry is applied.
 async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: Flight) {
     let completion = Completion::new(move |result: ClientWriteResult<TypeConfig>| match result {
         Ok(response) => flight.decided(response.log_id.index, response.data.outcomes),
@@ -253,13 +258,13 @@ async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: Flight) {
     }
 }
 
-/// Sends a batch to the leader and waits for its answers.
+/// Forwards a batch to the leader and waits for the results.
 async fn forward(links: &Arc<Links>, node: u64, address: &str, longest: Duration, reads: FeatureLevel, flight: Flight) {
     let commands: Vec<&Command> = flight.pending().iter().map(|pending| &pending.command).collect();
     let commands = match encode_commands(&commands) {
         Ok(commands) => commands,
         Err(error) => {
-            tracing::error!(%error, "commands cannot be forwarded");
+            tracing::error!(%error, "cannot encode commands for forwarding to the leader");
             return;
         }
     };
@@ -268,19 +273,19 @@ async fn forward(links: &Arc<Links>, node: u64, address: &str, longest: Duration
     let wait = wait.min(longest);
     let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
     let mut client = links.control(node, address);
-    // The leader answers at its deadline; a little later nobody does.
+    // The leader responds by its deadline at the latest, so wait only slightly longer than that.
     match timeout(wait + PAUSE, client.forward(ForwardRequest { commands, wait_ms, reads: reads.0 })).await {
         Ok(Ok(response)) => match stored::decode::<Vec<Forwarded>>(Kind::Outcomes, &response.get_ref().outcomes) {
             Ok(answers) => flight.answered(answers),
-            Err(error) => tracing::error!(%error, leader = node, "the leader's answer cannot be read"),
+            Err(error) => tracing::error!(%error, leader = node, "cannot decode the leader's response to forwarded commands"),
         },
         Ok(Err(status)) if was_turned_away(&status) => {
-            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "the leader turned commands away");
+            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "forwarded commands were rejected or did not reach the leader");
             flight.turned_away();
         }
         Ok(Err(status)) => {
-            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "the leader was lost with commands")
+            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "forwarding commands to the leader failed; their outcome is unknown")
         }
-        Err(_) => tracing::debug!(leader = node, "the leader did not answer commands in time"),
+        Err(_) => tracing::debug!(leader = node, "timed out waiting for the leader's response to forwarded commands"),
     }
 }

@@ -1,4 +1,4 @@
-//! A batch in flight, and what becomes of it. However it ends, the task hears of it exactly once.
+//! Tracks a batch of proposals in flight. The dispatcher is notified exactly once, however the batch completes.
 
 use carrack_authority::outcome::Outcome;
 use tokio::sync::mpsc;
@@ -6,27 +6,27 @@ use tokio::sync::mpsc;
 use super::{Pending, ProposeError, Proposed};
 use crate::network::Forwarded;
 
-/// Which kind of batch has ended.
+/// The way in which a batch was dispatched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
-    /// An entry of this leader.
+    /// Appended to the log by this server as the leader.
     Entry,
-    /// A message to the leader.
+    /// Forwarded to the leader.
     Forward,
 }
 
-/// The end of a batch, with what is to be proposed again.
+/// The notification that a batch has completed, with the proposals to retry.
 pub(super) struct Ended {
     pub(super) way: Way,
     pub(super) again: Vec<Pending>,
 }
 
-/// A batch in flight. Dropped, the outcome of what is still in it is unknown.
+/// A batch of proposals in flight. When it is dropped, the outcome of its remaining proposals counts as unknown.
 pub(super) struct Flight {
     way: Way,
     pending: Vec<Pending>,
     again: Vec<Pending>,
-    /// It has a place for every flight.
+    /// The completion channel. It has capacity for every batch that can be in flight.
     ended: mpsc::Sender<Ended>,
 }
 
@@ -39,15 +39,15 @@ impl Flight {
         &self.pending
     }
 
-    /// Every command was decided in one entry.
+    /// Completes every proposal with its outcome from log entry `index`.
     pub(super) fn decided(mut self, index: u64, outcomes: Vec<Outcome>) {
-        assert_eq!(outcomes.len(), self.pending.len(), "apply answers each proposal");
+        assert_eq!(outcomes.len(), self.pending.len(), "apply returns one outcome per proposal");
         for (pending, outcome) in std::mem::take(&mut self.pending).into_iter().zip(outcomes) {
             pending.finish(Ok(Proposed { index, outcome }));
         }
     }
 
-    /// The leader answered each command; missing answers are unknown outcomes.
+    /// Completes the proposals with the leader's results. A proposal without a result has an unknown outcome.
     pub(super) fn answered(mut self, answers: Vec<Forwarded>) {
         let mut pending = std::mem::take(&mut self.pending).into_iter();
         for (answer, pending) in answers.into_iter().zip(&mut pending) {
@@ -60,7 +60,7 @@ impl Flight {
         self.pending.extend(pending);
     }
 
-    /// None of the commands was proposed.
+    /// Marks the whole batch for retry, because none of its commands was proposed.
     pub(super) fn turned_away(mut self) {
         self.again = std::mem::take(&mut self.pending);
     }
@@ -69,12 +69,14 @@ impl Flight {
 impl Drop for Flight {
     fn drop(&mut self) {
         self.again.extend(std::mem::take(&mut self.pending).into_iter().filter_map(after_unknown));
-        // It is never full; it is closed when the task has ended, and then the callers hear it from their dropped replies.
+        // The channel is never full. It is closed only if the dispatcher has exited, and callers then see their reply
+        // channels close.
         drop(self.ended.try_send(Ended { way: self.way, again: std::mem::take(&mut self.again) }));
     }
 }
 
-/// The command, if it may be proposed again although it may have been already.
+/// Handles a proposal whose outcome is unknown. Returns it if it is safe to retry. Otherwise fails it with
+/// `OutcomeUnknown`.
 fn after_unknown(mut pending: Pending) -> Option<Pending> {
     if pending.command.retry_is_safe() && !pending.is_forwarded {
         pending.is_maybe_proposed = true;

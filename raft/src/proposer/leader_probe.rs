@@ -1,5 +1,7 @@
-//! Whom to ask when nobody leads as far as this server knows, or who should lead does not: a server that comes back at another
-//! address hears from no leader, because the leader calls it at the old one, and must say first where it is.
+//! Probes other servers for the leader when no leader is known, or when the known leader rejects commands.
+//!
+//! A server that restarts at a new address needs this. The leader keeps dialing the old address, so the server receives
+//! no heartbeats until it has reported its new address.
 
 use std::time::Duration;
 
@@ -8,45 +10,45 @@ use tokio::time::Instant;
 
 use crate::status::Leadership;
 
-/// How long commands were turned away, or had no leader to go to, before other servers are asked: longer than an election.
+/// How long commands must be rejected or lack a leader before probing starts. It is longer than an election.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two servers that are asked: this goes on for as long as the datacenter has no leader.
+/// Interval between probes. Probing continues for as long as the datacenter has no leader.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Looks for a leader among the members, one after the other.
+/// Searches for the leader by trying the members in turn.
 #[derive(Debug, Default)]
 pub(super) struct Scout {
-    /// Since when commands get nowhere, and who led then.
+    /// When commands became stuck, and the leader known at that time.
     stuck: Option<(Instant, Option<NodeId>)>,
     next: usize,
     asked_at: Option<Instant>,
 }
 
 impl Scout {
-    /// Commands get nowhere under this leader.
+    /// Records that commands make no progress under `leader`.
     pub(super) fn stuck(&mut self, leader: Option<NodeId>, now: Instant) {
         if self.stuck.is_none_or(|(_, before)| before != leader) {
             self.stuck = Some((now, leader));
         }
     }
 
-    /// A command got somewhere.
+    /// Records that a command made progress, which stops probing.
     pub(super) fn unstuck(&mut self) {
         self.stuck = None;
     }
 
-    /// When another server may be asked, if commands get nowhere.
+    /// Returns the time of the next probe, or `None` if commands are not stuck.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         let (since, _) = self.stuck?;
         Some((since + PATIENCE).max(self.asked_at.map_or(since, |asked| asked + PAUSE)))
     }
 
-    /// The server to ask now, with its address.
+    /// Returns the node ID and address of the server to probe, if a probe is due.
     pub(super) fn next(&mut self, leadership: &Leadership, now: Instant) -> Option<(u64, String)> {
         if self.wake_at().is_none_or(|at| at > now) {
             return None;
         }
-        // Also where nobody can be asked: the pause is what keeps the wait from being a busy one.
+        // Set this even if there is no server to probe. Otherwise the dispatcher would busy-loop.
         self.asked_at = Some(now);
         let view = &leadership.membership;
         let others: Vec<_> = view.addresses.iter().filter(|(node, _)| **node != leadership.node).collect();

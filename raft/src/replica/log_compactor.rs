@@ -1,5 +1,7 @@
-//! Keeps the log short: a snapshot whenever so much of the log is in none, and behind the snapshot no more than followers need that are a
-//! little behind, or that take a snapshot over a slow link. openraft's own rule knows neither bytes nor those, and deletes all at once.
+//! Compacts the Raft log. It triggers a snapshot when enough bytes have been applied since the last one. It then purges
+//! the log gradually, but retains entries for followers that lag slightly or are receiving a snapshot.
+//!
+//! openraft's built-in policy considers neither entry sizes nor such followers, and purges everything at once.
 
 use std::{
     sync::{
@@ -20,29 +22,32 @@ use crate::{
     status::{Metrics, replication_of},
 };
 
-/// How often the log is looked at: half of what the high-water file allows, so that a late look is not too late.
-const LOOK_EVERY: Duration = INDEX_AGE_MAX.checked_div(2).expect("two is not zero");
-/// The shortest pause between two steps of deleting. Each pause is as long as the step before it: appends have half of the disk.
+/// Interval between checks of the log. It is half the maximum age of the high-water index, so that a delayed check
+/// still updates that file in time.
+const LOOK_EVERY: Duration = INDEX_AGE_MAX.checked_div(2).expect("the divisor is not zero");
+/// Minimum pause between two purge steps. Each pause lasts as long as the preceding step, which leaves half of the disk
+/// time for appends.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
-/// The task.
+/// The background task that triggers snapshots and purges the log.
 pub(super) struct House {
     pub(super) raft: Raft,
     pub(super) log: LogStore,
-    /// The snapshots that go to followers.
+    /// Outgoing snapshot transfers.
     pub(super) sending: Arc<Transfers>,
-    /// The last entry that must go although a follower streams the log from before it: that one needs a snapshot. Zero: there is none.
+    /// Index up to which a purge is blocked by a follower that is still streaming those entries, or 0 if none is. That
+    /// follower must switch to a snapshot.
     pub(super) purging: Arc<AtomicU64>,
-    /// The bytes of commands that are in no snapshot at which one is made.
+    /// A snapshot is triggered when the commands applied since the last snapshot exceed this size.
     pub(super) snapshot_at_bytes: usize,
-    /// What stays behind a snapshot.
+    /// Limits on the entries retained after a snapshot covers them.
     pub(super) keep: Keep,
-    /// For a follower that has not answered for so long nothing is kept.
+    /// No entries are retained for a follower that has not responded within this time.
     pub(super) answers_within: Duration,
 }
 
 impl House {
-    /// Runs until openraft ends.
+    /// Runs until openraft stops.
     pub(super) async fn run(self) {
         let mut look_at = Instant::now();
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
@@ -56,7 +61,8 @@ impl House {
         }
     }
 
-    /// Asks for a snapshot if enough has been applied since the last one. While one is made, openraft passes over it.
+    /// Triggers a snapshot if enough bytes have been applied since the last one. openraft ignores the trigger while it
+    /// is already building a snapshot.
     async fn take_snapshot(&self) {
         let (snapshot, applied) = {
             let metrics = self.raft.metrics();
@@ -65,11 +71,12 @@ impl House {
         };
         let is_due = applied.is_some_and(|applied| self.log.bytes_between(snapshot, applied) > self.snapshot_at_bytes);
         if is_due && let Err(error) = self.raft.trigger().snapshot().await {
-            tracing::debug!(%error, "no snapshot: the replica stops");
+            tracing::debug!(%error, "skipping the snapshot because the replica is stopping");
         }
     }
 
-    /// Deletes some of the entries that may go; how long to wait before the next ones, if there are any.
+    /// Runs one purge step. Returns the pause before the next step, or `None` if there was nothing to purge or the
+    /// purge is blocked.
     async fn purge_some(&self) -> Option<Duration> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let snapshot = metrics.snapshot.as_ref()?.index;
@@ -79,20 +86,21 @@ impl House {
         };
         let began = Instant::now();
         if let Err(error) = self.raft.trigger().purge_log(last).await {
-            tracing::debug!(%error, "the log stays as it is: the replica stops");
+            tracing::debug!(%error, "skipping the log purge because the replica is stopping");
         }
-        // openraft leaves entries that are on their way to a follower until they are there.
+        // openraft postpones purging entries that it is still sending to a follower.
         let is_gone = self.log.is_purged(last, LOOK_EVERY).await;
         self.purging.store(if is_gone { 0 } else { last }, Ordering::Relaxed);
         is_gone.then(|| began.elapsed().max(PAUSE_MIN))
     }
 
-    /// On the leader: the entry after which a follower needs the log, the one that is furthest behind.
+    /// Returns, on the leader, the index after which the slowest responsive follower still needs the log.
     fn needed_after(&self, metrics: &Metrics) -> Option<u64> {
         let sending = self.sending.all();
         let needed = replication_of(metrics).into_iter().filter_map(|(node, replication)| {
             let after_snapshot = sending.get(&node).map(|transfer| transfer.last);
-            // While it installs a snapshot a server answers nothing else.
+            // A server does not respond to other requests while it installs a snapshot, so a completed transfer also
+            // counts as contact.
             let answered = [replication.answered, self.sending.arrived(node)].into_iter().flatten().min();
             let is_there = answered.is_some_and(|ago| ago < self.answers_within);
             after_snapshot.or_else(|| is_there.then_some(replication.matched.unwrap_or_default()))

@@ -1,4 +1,4 @@
-//! Opening a replica: everything on disk is verified, then openraft and the tasks around it start.
+//! Opens a replica: verifies the data on disk, then starts openraft and the background tasks.
 
 use std::{
     sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
@@ -39,104 +39,107 @@ use crate::{
     tuning::Tuning,
 };
 
-/// The snapshots that are received at once: each is held in memory. A second one may begin while the first one's sender is not yet
-/// known to be gone.
+/// Maximum number of concurrent incoming snapshots, each of which is held in memory. Two are allowed because a new
+/// transfer may begin before the previous sender is known to be gone.
 const RECEIVED_AT_ONCE_MAX: usize = 2;
 
-/// Which replica is opened.
+/// The identity and configuration of the replica to open.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
-    /// The server's id, given once and never again.
+    /// The server's node ID. Node IDs are never reused.
     pub node: NodeId,
-    /// The store's id, drawn before the server was admitted, and recorded for it.
+    /// The store ID. It is generated before the server joins and is recorded in the cluster.
     pub store: StoreId,
     /// The cluster that the server belongs to.
     pub cluster: Uuid,
-    /// Whether the store may be missing: only before the server has ever run under this id. A store that is lost later is refused.
+    /// Whether a missing store may be created. That is allowed only if the server has never run under this node ID, so
+    /// that a lost store is an error.
     pub may_create: bool,
-    /// Whether every server of the cluster was restored from a copy: what this one knows of later starts of the others is void.
+    /// Whether every server of the cluster was restored from a backup. If so, the incarnations recorded for the other
+    /// servers are discarded.
     pub is_restored: bool,
-    /// The highest feature level that this server reads and decides: [`FeatureLevel::SUPPORTED`], or less to run as an older release.
+    /// The highest feature level that this server decodes and applies: [`FeatureLevel::SUPPORTED`], or a lower one to
+    /// emulate an older release.
     pub supports: FeatureLevel,
-    /// Times and sizes.
+    /// Raft timeouts and size limits.
     pub tuning: Tuning,
 }
 
-/// What a replica needs from outside.
+/// The external dependencies of a replica.
 pub struct ReplicaPorts {
-    /// Opens the log's engine.
+    /// Opens the log's storage engine.
     pub engine: OpenEngine,
-    /// The high-water file and the snapshots.
+    /// Storage for the high-water file, the incarnations file and the snapshots.
     pub files: Arc<dyn Files>,
-    /// Work beside the async tasks.
+    /// Runs blocking work outside the async runtime.
     pub workers: Arc<dyn Workers>,
-    /// Connections to the other servers.
+    /// Opens connections to the other servers.
     pub dialer: Arc<dyn Dialer>,
-    /// What is recorded of the other servers.
+    /// The recorded identities and addresses of the other servers.
     pub directory: Arc<dyn PeerDirectory>,
-    /// The machine's clock.
+    /// The machine's wall clock.
     pub wall_clock: Arc<dyn WallClock>,
-    /// Randomness for election timeouts.
+    /// Randomness for election timeouts and incarnation IDs.
     pub entropy: Arc<dyn Entropy>,
-    /// What happens when the store cannot be trusted any more.
+    /// Hook that is called after an unrecoverable error, such as a failed write.
     pub fatal: Fatal,
-    /// Who looks on when entries are applied.
+    /// Optional hook that observes applied entries.
     pub observer: Option<Arc<dyn ApplyObserver>>,
-    /// Given where every other server of the cluster is lost for good, and this one goes on alone: finds out whether one is there after
-    /// all.
+    /// Enables single-server recovery, for when all other servers are permanently lost. The function checks whether one
+    /// of them is in fact still listening.
     pub survivor: Option<Answers>,
 }
 
-/// Why a replica does not open.
+/// An error from opening a replica.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log cannot be used.
+    /// The Raft log cannot be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The newest snapshot cannot be used.
+    /// The newest snapshot cannot be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// What this server had kept is damaged or gone.
+    /// This server's log or snapshot is permanently corrupt or missing.
     #[error("{}: {}", chain_of(&**lost), rejoin(*node))]
     Lost {
-        /// The server.
         node: NodeId,
-        /// What it has lost.
+        /// The error that describes the lost data.
         lost: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The file of starts cannot be used.
+    /// The incarnations file cannot be read or written.
     #[error(transparent)]
     Starts(#[from] StartsError),
-    /// The server cannot go on without the others.
-    #[error("this server does not go on alone")]
+    /// Single-server recovery was refused or failed.
+    #[error("cannot recover the datacenter from this server alone")]
     Survivor(#[from] SurvivorError),
-    /// The datacenter has finished an upgrade to a newer release.
+    /// The datacenter has been upgraded to a feature level that this release does not support.
     #[error(
-        "the datacenter uses feature level {level}, and this carrack supports {supports}: start a newer one; nothing in the data directory was changed"
+        "the datacenter uses feature level {level}, but this carrack release only supports level {supports}: start a newer one; nothing in the data directory was changed"
     )]
     TooOld {
-        /// What the datacenter uses.
+        /// The datacenter's feature level.
         level: FeatureLevel,
-        /// What this server supports.
+        /// The highest feature level that this server supports.
         supports: FeatureLevel,
     },
-    /// The times do not fit together.
-    #[error("the times of consensus do not fit together: {reason}")]
+    /// The Raft timing settings are inconsistent.
+    #[error("the Raft timing settings are inconsistent: {reason}")]
     Tuning {
-        /// What does not fit.
         reason: String,
     },
-    /// openraft does not start.
-    #[error("the replica does not start: {reason}")]
+    /// openraft failed to start.
+    #[error("cannot start Raft: {reason}")]
     Start {
-        /// What it says.
+        /// openraft's error message.
         reason: String,
     },
 }
 
 impl Replica {
-    /// Opens the store, verifies all of it, and takes part in the cluster.
-    /// Boxed, because an `async fn` is compiled in each crate that awaits it, with all that it starts.
+    /// Opens and verifies the store, then starts participating in the cluster.
+    ///
+    /// The future is boxed to reduce build times. An `async fn`, including everything that it spawns, is compiled again
+    /// in each crate that awaits it.
     pub fn open(options: ReplicaOptions, ports: ReplicaPorts) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(Self::verify_and_start(options, ports))
     }
@@ -281,10 +284,10 @@ fn check_snapshot(log: &LogStore, snapshot: Option<u64>) -> Result<(), SnapshotE
     }
 }
 
-/// How long the end of consensus is looked at before the process ends for it.
+/// Delay between a fatal openraft error and exiting the process.
 const END_PAUSE: Duration = Duration::from_millis(100);
 
-/// Publishes who leads, whenever openraft or the clock change their mind.
+/// Publishes the leadership state whenever openraft's metrics or the leader clock's status change it.
 async fn watch_leadership(
     raft: Raft,
     mut clock: watch::Receiver<ClockStatus>,
@@ -292,7 +295,7 @@ async fn watch_leadership(
     fatal: Fatal,
 ) {
     let mut metrics = raft.metrics();
-    // Nobody else changes it.
+    // Caching the value is safe because this task is the only writer.
     let mut last = leadership.borrow().clone();
     loop {
         let clock_now = *clock.borrow_and_update();
@@ -307,11 +310,12 @@ async fn watch_leadership(
         }
         match running_state {
             Ok(()) | Err(openraft::errors::Fatal::Stopped) => {}
-            // A server without consensus would answer nobody and look alive. A runtime that is being dropped takes openraft's tasks one
-            // by one, which looks the same: during the pause it takes this one too.
+            // Exit, because a server without Raft would look alive but serve no requests. Wait first: a tokio runtime
+            // that shuts down cancels openraft's tasks one by one, which looks like a failure. In that case, this task
+            // is cancelled during the delay.
             Err(failure) => {
                 sleep(END_PAUSE).await;
-                return fatal(&format!("consensus has ended: {failure}"));
+                return fatal(&format!("Raft stopped after a fatal error: {failure}"));
             }
         }
         let is_end = tokio::select! {

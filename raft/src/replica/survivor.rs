@@ -1,4 +1,5 @@
-//! A server that is all that is left of its datacenter: its log gets a membership of this server alone, and it leads by itself.
+//! Single-server recovery, for when all other servers of the datacenter are permanently lost. It appends a membership
+//! with this server as the only voter, so that the server can elect itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,32 +21,34 @@ use crate::{
     type_config::{Entry, LeaderId, LogId, Membership, StoredMembership, Vote},
 };
 
-/// How long another server may take to show that it is there after all.
+/// Timeout for checking whether a supposedly lost server is still reachable.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why a server does not go on without the others. Nothing was changed.
+/// An error from single-server recovery. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SurvivorError {
-    /// Two leaders would decide apart from each other.
+    /// Another server is still reachable, so recovery could cause a split brain.
     #[error(
-        "server {node} answers at {address}, so it is not lost: stop it first, for good, or delete the file that makes this server go on alone"
+        "server {node} is still reachable at {address}, so it is not lost: stop it permanently first, or delete the `go-on-alone` file in this server's data directory"
     )]
     Answers {
-        /// The other server.
+        /// The reachable server.
         node: NodeId,
-        /// Where it is.
         address: String,
     },
-    /// It had no say, or its log names nobody.
-    #[error("this server was not one of those that decide: go on from the data directory of one that was")]
+    /// This server was not a voter, or its log and snapshot contain no membership.
+    #[error("this server was not a voter: recover from the data directory of a server that was a voter")]
     NoVoter,
     /// The log could not be read or written.
-    #[error("the log cannot be changed")]
+    #[error("cannot write the new membership to the Raft log")]
     Log(#[from] io::Error),
 }
 
-/// Writes the membership of `me` alone behind the log, unless it is there already. `applied`: that of the snapshot. What the others had
-/// committed without this server is lost, and what its own log holds counts as committed from now on.
+/// Appends a membership that contains only `me` to the log, unless that is already the membership. `applied` is the
+/// membership in the snapshot.
+///
+/// Entries that the other servers committed without this server are lost. Every entry in this server's log counts as
+/// committed afterwards.
 pub(super) async fn go_on_alone(
     me: NodeId,
     log: &mut LogStore,
@@ -75,7 +78,7 @@ pub(super) async fn go_on_alone(
     }
     tracing::warn!(
         others = others.iter().map(|(node, address)| format!("{node} at {address}")).collect::<Vec<_>>().join(", "),
-        "this server goes on without the others: what they had decided without it is lost, and none of them may be started again"
+        "recovering the datacenter from this server alone: changes that the other servers committed without it are lost, and none of them may be started again"
     );
     let last = log.get_log_state().await?.last_log_id;
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));

@@ -1,5 +1,7 @@
-//! The form of a snapshot file: an envelope with what it is, envelopes with records, an envelope with their number and the
-//! checksum of everything before. A reader takes pieces of any size and believes nothing before the last byte.
+//! The snapshot file format: a header envelope, envelopes with state records, and a trailer envelope with the record
+//! count and a checksum of all preceding bytes.
+//!
+//! The reader accepts chunks of any size, and returns no data until it has verified the whole file.
 
 use std::io::Write;
 
@@ -20,98 +22,96 @@ use crate::{
     },
 };
 
-/// The bytes that are read, sent and written at a time.
+/// Size of the chunks in which snapshots are read, sent and written.
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
-/// The most records in one envelope.
+/// Maximum number of records in one envelope.
 const RECORDS_PER_ENVELOPE: usize = 128;
-/// The bytes of records in one envelope, if it is more than one record: a policy may have 170 KiB and a token half a MiB, and an envelope
-/// has a bound.
+/// Maximum bytes of records in one envelope, unless it has only one record. This keeps envelopes below their size
+/// limit, given that a policy can take 170 KiB and a token 512 KiB.
 const RECORDS_BYTES_PER_ENVELOPE: usize = 256 << 10;
-/// The most records of a snapshot that we read: above what every table's own bound allows together, so that a damaged or
-/// hostile file cannot fill the memory.
+/// Maximum number of records read from a snapshot, so that a corrupt or malicious file cannot exhaust memory. It
+/// exceeds the sum of all table limits.
 const RECORDS_MAX: u64 = 16 << 20;
 
-/// The most bytes of a snapshot that we read, for the same reason: all of it is in memory afterwards.
+/// Maximum snapshot size. The whole snapshot is loaded into memory, so a corrupt or malicious file could otherwise
+/// exhaust it.
 const BYTES_MAX: u64 = 64 << 30;
 
-/// Why a snapshot cannot be written, read or received.
+/// An error from writing, reading or receiving a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// A file cannot be read or written.
     #[error("a snapshot file cannot be read or written")]
     Io(#[source] std::io::Error),
-    /// The newest snapshot is unusable.
+    /// The newest snapshot cannot be loaded.
     #[error("the snapshot {name} is damaged")]
     File {
-        /// Its name.
+        /// The snapshot's file name.
         name: String,
-        /// What is wrong.
         source: Box<SnapshotError>,
     },
-    /// An envelope is not what was written.
+    /// An envelope in the snapshot is corrupt.
     #[error("the snapshot is damaged after {bytes} bytes")]
     Damaged {
-        /// How many bytes were good.
+        /// Number of valid bytes before the corrupt envelope.
         bytes: u64,
-        /// What is wrong.
         source: DecodeError,
     },
-    /// A record cannot be written.
-    #[error("a record of the snapshot cannot be encoded")]
+    #[error("a snapshot record cannot be encoded")]
     Encode(#[from] EncodeError),
-    /// The file ends early.
-    #[error("the snapshot ends after {records} records, without its last envelope")]
+    /// The file ends before its trailer.
+    #[error("the snapshot is truncated: it ends after {records} records, without a trailer")]
     Cut {
-        /// How many records were read.
+        /// Number of records read.
         records: u64,
     },
-    /// There is nothing.
+    /// The snapshot contains no data.
     #[error("the snapshot is empty")]
     Empty,
-    /// Something follows the last envelope.
-    #[error("bytes follow after the snapshot's end")]
+    /// The file continues after its trailer.
+    #[error("the snapshot has unexpected data after its trailer")]
     Trailing,
-    /// Number or checksum differ from what the last envelope says.
-    #[error("the snapshot ends with {} records and the checksum {}, read were {} and {}", .expected.records, .expected.checksum, .found.records, .found.checksum)]
+    /// The record count or the checksum differs from the trailer.
+    #[error("the snapshot's trailer declares {} records and checksum {}, but its content has {} records and checksum {}", .expected.records, .expected.checksum, .found.records, .found.checksum)]
     OtherEnd {
-        /// What the end says.
+        /// The values in the trailer.
         expected: SnapshotEnd,
-        /// What was read.
+        /// The values computed from the content.
         found: SnapshotEnd,
     },
-    /// More records than there can be.
+    /// The snapshot exceeds the limit on the number of records.
     #[error("the snapshot has more than {RECORDS_MAX} records")]
     TooManyRecords,
-    /// More bytes than there can be.
+    /// The snapshot exceeds the size limit.
     #[error("the snapshot has more than {BYTES_MAX} bytes")]
     TooLarge,
-    /// The membership is none.
-    #[error("the membership in the snapshot is not one: {0}")]
+    /// The snapshot contains an invalid membership.
+    #[error("the membership in the snapshot is invalid: {0}")]
     Membership(String),
-    /// The records are no state.
-    #[error("the records of the snapshot are no state")]
+    /// The records do not form a valid state.
+    #[error("the records in the snapshot do not form a valid state")]
     Records(#[source] BadRecords),
-    /// The file is not the one that the leader announced.
-    #[error("the snapshot is not the one that was announced")]
+    /// The file's metadata differs from the metadata that the leader sent.
+    #[error("the received snapshot does not match the metadata that the leader sent")]
     OtherMeta,
-    /// The log begins after the snapshot.
+    /// The log was purged beyond the newest snapshot, which leaves a gap.
     #[error(
-        "the log begins after entry {purged}, {}: a snapshot is missing",
-        .snapshot.map_or_else(|| "and there is no snapshot".into(), |index| format!("the newest snapshot ends at entry {index}"))
+        "this server's Raft log was purged up to entry {purged}, {}: a snapshot is missing",
+        .snapshot.map_or_else(|| "but there is no snapshot".into(), |index| format!("but the newest snapshot ends at entry {index}"))
     )]
     Missing {
-        /// The last entry deleted from the log.
+        /// Index of the last entry purged from the log.
         purged: u64,
-        /// The last entry of the newest snapshot.
+        /// Index of the last entry in the newest snapshot.
         snapshot: Option<u64>,
     },
-    /// The worker ended without a result.
-    #[error("the worker for snapshots ended early")]
+    /// The worker thread exited without returning a result.
+    #[error("the snapshot worker thread exited unexpectedly")]
     WorkerGone,
 }
 
 impl SnapshotError {
-    /// Whether no later start can read it either: a disk that fails may come back, and a newer build reads what it wrote.
+    /// Returns `true` if the snapshot is permanently unreadable. I/O errors do not count because the disk may recover,
+    /// and neither does data that a newer build can read.
     pub(crate) fn is_loss(&self) -> bool {
         match self {
             Self::File { source, .. } => source.is_loss(),
@@ -120,13 +120,14 @@ impl SnapshotError {
         }
     }
 
-    /// Whether a newer build wrote it: this one must not go on without it.
+    /// Returns `true` if a newer build wrote the snapshot. This build must then stop, because it cannot continue
+    /// without the snapshot.
     pub(crate) fn is_from_newer_build(&self) -> bool {
         matches!(self, Self::Damaged { source: DecodeError::UnknownSchema { .. }, .. })
     }
 }
 
-/// Writes a snapshot.
+/// Writes a snapshot file.
 pub(super) struct Writer {
     file: Box<dyn NewFile>,
     bytes: Vec<u8>,
@@ -164,7 +165,7 @@ impl Writer {
         self.put(Kind::SnapshotRecords, schema_of(records, level), records)
     }
 
-    /// The whole file, without its name, and how many bytes it has.
+    /// Writes the trailer. Returns the uncommitted file and its size in bytes.
     pub(super) fn finish(mut self) -> Result<(Box<dyn NewFile>, u64), SnapshotError> {
         let end = SnapshotEnd { records: self.records, checksum: self.checksum };
         self.put(Kind::SnapshotEnd, Schema::FIRST, &end)?;
@@ -192,10 +193,10 @@ impl Writer {
     }
 }
 
-/// A snapshot that was read to its end, and the copy of it.
+/// A fully verified snapshot: its metadata, its state, and the uncommitted file that it was copied to, if any.
 type Verified = (SnapshotMeta, State, Option<Box<dyn NewFile>>);
 
-/// Reads a snapshot piece by piece, and copies it into a file if there is one.
+/// Parses a snapshot chunk by chunk, and optionally copies it to a file.
 pub(super) struct Reader {
     file: Option<Box<dyn NewFile>>,
     pending: Vec<u8>,
@@ -237,12 +238,12 @@ impl Reader {
         Ok(())
     }
 
-    /// How many good bytes were read.
+    /// Returns the number of valid bytes read so far.
     pub(super) fn bytes(&self) -> u64 {
         self.good_bytes
     }
 
-    /// The verified snapshot.
+    /// Checks that the snapshot is complete and returns it.
     pub(super) fn finish(self) -> Result<Verified, SnapshotError> {
         let Some(head) = self.head else { return Err(SnapshotError::Empty) };
         if !self.is_ended {
@@ -253,7 +254,7 @@ impl Reader {
         Ok((meta, state, self.file))
     }
 
-    /// The length of the envelope at `start`, once all of it is there.
+    /// Returns the length of the envelope at `start`, or `None` if it has not fully arrived yet.
     fn next_length(&self, start: usize) -> Result<Option<usize>, SnapshotError> {
         let bytes = &self.pending[start..];
         if bytes.len() < HEADER_BYTES {
@@ -291,12 +292,14 @@ impl Reader {
     }
 }
 
-/// The schema of these records: that of the datacenter's level. Apply makes none above it; if it did, older servers would be told so
-/// by the schema, and the others go on.
+/// Returns the schema version for `records`, which is normally that of the datacenter's feature level.
+///
+/// `State::apply` never creates a record above that level. If it did, the higher schema version would give older
+/// servers a clear error, and newer servers could continue.
 fn schema_of(records: &[StateRecord], level: FeatureLevel) -> Schema {
     let needs = records.iter().map(StateRecord::level).max().unwrap_or(level);
     if needs > level {
-        tracing::error!(%needs, %level, "a snapshot holds a record above the datacenter's feature level: older servers cannot read it");
+        tracing::error!(%needs, %level, "a snapshot contains a record above the datacenter's feature level: servers that run an older release cannot read it");
     }
     Schema::of(level.max(needs))
 }

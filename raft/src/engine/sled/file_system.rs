@@ -1,20 +1,21 @@
-//! Which file system a directory is on, in the kernel's word for it: for messages alone.
+//! Detects the type of the file system that holds a directory. The result is used only for warnings.
 
 use std::{fs, path::Path};
 
-/// The kind of file system that holds `path`; `None` if the kernel does not tell.
+/// Returns the type of the file system that holds `path`, such as `ext4`, or `None` if it cannot be determined.
 pub(super) fn kind(path: &Path) -> Option<String> {
     let path = fs::canonicalize(path).ok()?;
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     kind_in(&mounts, &path).map(str::to_owned)
 }
 
-/// Whether nothing of it is on a disk.
+/// Returns `true` if this file system type keeps its data only in memory.
 pub(super) fn is_in_memory(kind: &str) -> bool {
     ["tmpfs", "ramfs"].contains(&kind)
 }
 
-/// The innermost mount that holds `path`, and of several in one place the last. The format is that of proc_pid_mountinfo(5).
+/// Returns the file system type of the innermost mount that contains `path`. If several mounts share a mount point, the
+/// last one wins. `mounts` has the format of proc_pid_mountinfo(5).
 fn kind_in<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let mounts = mounts.lines().filter_map(|line| {
         let (place, kind) = line.split_once(" - ")?;

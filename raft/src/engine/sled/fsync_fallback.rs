@@ -1,6 +1,7 @@
-//! Has sled sync its file after each write, where the file system cannot write synchronously. sled does so where the kernel has no
-//! `sync_file_range`, which it prefers although that leaves writes in the drive's cache: here the kernel says that it has none, to this
-//! process alone.
+//! Forces sled to fsync after each write, for file systems that do not support synchronous writes.
+//!
+//! sled prefers `sync_file_range`, which leaves writes in the drive's cache, and uses fsync only if the kernel lacks
+//! that call. A seccomp filter therefore makes `sync_file_range` fail with `ENOSYS` in this process.
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +12,10 @@ use std::{
 use rustix::io::Errno;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_filter_all_threads};
 
-/// Whether it was said: every filter stays until the process ends.
+/// Whether the seccomp filter is installed. A filter cannot be removed, so it is installed only once per process.
 pub(super) static IS_DONE: Mutex<bool> = Mutex::new(false);
 
-/// From here on every write of sled's is durable before another one relies on it.
+/// Installs the seccomp filter. Afterwards, each sled write is durable before a later write depends on it.
 pub(super) fn sync_each_write() -> Result<(), seccompiler::Error> {
     let mut is_done = IS_DONE.lock().unwrap_or_else(PoisonError::into_inner);
     if !*is_done {
@@ -24,7 +25,7 @@ pub(super) fn sync_each_write() -> Result<(), seccompiler::Error> {
     Ok(())
 }
 
-/// Has the kernel answer a system call of this process with an error.
+/// Installs a seccomp filter that makes `system_call` fail with `error` in all threads of this process.
 fn refuse(system_call: i64, error: Errno) -> Result<(), seccompiler::Error> {
     let answer = SeccompAction::Errno(error.raw_os_error().unsigned_abs());
     let rules = BTreeMap::from([(system_call, Vec::new())]);
@@ -40,7 +41,8 @@ mod tests {
 
     use super::*;
 
-    /// Set in the process that the filters are for: they would slow the other tests down.
+    /// Environment variable that marks the child process in which the test installs seccomp filters. In the main
+    /// process they would slow down the other tests.
     const ALONE: &str = "CARRACK_TEST_ALONE";
 
     #[test]

@@ -1,23 +1,26 @@
-//! Has the kernel write the database's files synchronously. sled 0.34 reuses a part of its file once the newer data in its place was
-//! written, though not synced: a drive may then have kept the new use and lost that data. With `FS_SYNC_FL` no write begins before the
-//! ones that it relies on are durable.
+//! Makes the kernel write the database files synchronously.
+//!
+//! sled 0.34 reuses a region of its file once the data that supersedes it has been written, but not necessarily synced.
+//! After a power failure, the drive may have overwritten the old data and lost its replacement. With `FS_SYNC_FL`, each
+//! write is durable before a write that depends on it begins.
 
 use std::{fs, fs::File, io, path::Path};
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-/// Sets the flag on the directory, for the files to come, and on everything in it; then makes durable what was written without it.
+/// Sets `FS_SYNC_FL` on the directory, so that new files inherit it, and on everything in the directory. Also syncs
+/// data that was written before the flag was set.
 pub(super) fn write_synchronously(directory: &Path) -> io::Result<()> {
     set(directory)?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        // sled's one directory is for values that are larger than ours.
+        // sled's only subdirectory holds values that are larger than any that carrack stores.
         if entry.file_type()?.is_dir() { write_synchronously(&entry.path())? } else { set(&entry.path())? }
     }
     Ok(())
 }
 
-/// Whether the kernel writes this file synchronously.
+/// Returns `true` if `FS_SYNC_FL` is set on the file.
 pub(super) fn is_synchronous(path: &Path) -> io::Result<bool> {
     Ok(ioctl_getflags(File::open(path)?)?.contains(IFlags::SYNC))
 }
@@ -29,7 +32,7 @@ fn set(path: &Path) -> io::Result<()> {
         ioctl_setflags(&file, flags | IFlags::SYNC)?;
     }
     if !is_synchronous(path)? {
-        return Err(io::Error::other("it takes the flag for synchronous writes, and does not keep it"));
+        return Err(io::Error::other("the file system accepts the synchronous-write flag but does not store it"));
     }
     file.sync_all()
 }
