@@ -1,5 +1,8 @@
-//! What a server or agent is told: a TOML file, `CARRACK_*` variables and flags, laid over each other and validated as a whole.
-//! What the replicated state holds afterwards (the CA configuration, the trust domain) is set from here at bootstrap only.
+//! The configuration of a server or agent. A TOML file, `CARRACK_*` environment variables and flags are merged and then
+//! validated as a whole.
+//!
+//! Settings that are stored in the replicated state (the CA configuration and the trust domain) are read from here only
+//! at bootstrap.
 
 pub mod agent;
 pub mod duration;
@@ -35,171 +38,173 @@ pub use layers::Layers;
 pub use problem::{ConfigError, Problem, Source};
 pub use validate::{AUTO, UNLIMITED, level as log_level};
 
-/// Everything that a server is told, validated.
+/// A server's validated configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// Where keys, log and snapshots are.
+    /// Directory that holds the keys, the Raft log and the snapshots.
     pub data_dir: PathBuf,
-    /// The free bytes of its file system below which new records are refused; `None`: by the size of the file system.
+    /// Minimum free space, in bytes, on the data directory's file system. Below it, new records are rejected. If
+    /// `None`, it is derived from the size of the file system.
     pub disk_reserve: Option<u64>,
-    /// The datacenter of this server.
     pub datacenter: Name,
-    /// The name of this server.
     pub node_name: Name,
-    /// The trust domain to bootstrap with; `None`: `<uuid>.carrack`.
+    /// The trust domain to bootstrap with. Defaults to `<uuid>.carrack`.
     pub trust_domain: Option<TrustDomain>,
-    /// Who can open the root key when all servers are lost; `None`: not said, so this server cannot bootstrap.
+    /// How the root key can be recovered if all servers are lost. If `None`, this server cannot bootstrap a datacenter.
     pub recovery: Option<Recovery>,
-    /// Where other servers answer agents, of this datacenter or of the primary: asked where the recorded addresses lead nowhere.
+    /// gRPC addresses of other servers in this datacenter or in the primary. They are tried when the recorded addresses
+    /// are unreachable.
     pub server_addresses: Vec<HostPort>,
-    /// Where this server listens.
+    /// The addresses that this server listens on.
     pub listen: Listen,
-    /// Where others reach it.
+    /// The addresses that this server advertises to other nodes.
     pub advertise: Advertise,
     /// The CA configuration to bootstrap with.
     pub ca: CaConfig,
-    /// A secondary issues for this long after the primary was heard, which may have halted every datacenter; `None`: however long it is
-    /// silent.
+    /// How long a secondary keeps issuing after its last contact with the primary, which may have halted issuance in
+    /// the meantime. `None` means no limit.
     pub halt_staleness_max: Option<Duration>,
-    /// What a secondary makes of tokens while the primary is silent.
+    /// How a secondary treats ACL tokens while the primary is unreachable.
     pub acl: AclSettings,
-    /// What holds between services that no intention is about; `None`: what ACLs do with what no rule names.
+    /// The action for connections that no intention matches. If `None`, the ACL default policy applies.
     pub default_intention_policy: Option<Action>,
-    /// How Linkerd's proxies are known.
+    /// How Linkerd proxies are authenticated.
     pub linkerd: LinkerdSettings,
-    /// The auth method that knows Istio's proxies; `None`: the only one of the type `kubernetes`.
+    /// The auth method that authenticates Istio proxies. Defaults to the oldest method of type `kubernetes`.
     pub istio_auth_method: Option<Name>,
     /// How other trust domains poll the trust bundle.
     pub bundle: BundleSettings,
     /// How JWT-SVIDs are signed.
     pub jwt: JwtSettings,
-    /// Timings and sizes of the replicated log.
+    /// Raft timeouts and snapshot settings.
     pub raft: RaftSettings,
-    /// Form and amount of log lines.
+    /// Log format and level.
     pub log: LogSettings,
 }
 
 impl Config {
-    /// The refresh hint, if other trust domains poll this server's trust bundle.
+    /// Returns the refresh hint if other trust domains poll this server's trust bundle.
     pub fn polled_refresh_hint(&self) -> Option<Duration> {
         (self.bundle.is_polled || self.listen.bundle.is_some()).then_some(self.bundle.refresh_hint)
     }
 }
 
-/// The operator's choice about losing every server.
+/// The operator's choice of how to recover the root key if all servers are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recovery {
-    /// The root key is sealed to this age public key too.
+    /// The root key is also encrypted to this age public key.
     Recipient(String),
-    /// The root key is lost with the servers' keys.
+    /// No recovery key exists. If the servers' keys are lost, the root key is lost too.
     Without,
 }
 
-/// The listeners of a server.
+/// The listener addresses of a server. An optional listener is disabled if it is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listen {
-    /// Raft and cluster.
+    /// Raft and cluster RPCs between the servers of the datacenter.
     pub raft: SocketAddr,
-    /// gRPC of agents and of joining servers.
+    /// gRPC for agents and joining servers.
     pub grpc: SocketAddr,
-    /// Servers of other datacenters; `None`: off.
+    /// Connections from the servers of other datacenters.
     pub wan: Option<SocketAddr>,
-    /// Plain HTTP, on loopback; `None`: off.
+    /// Plain HTTP, on loopback only.
     pub http: Option<SocketAddr>,
-    /// HTTP over TLS; `None`: off.
+    /// HTTPS.
     pub https: Option<SocketAddr>,
-    /// An own listener for metrics and health; `None`: off.
+    /// A dedicated listener for metrics and health checks.
     pub metrics: Option<SocketAddr>,
-    /// Linkerd's proxies; `None`: off.
+    /// Certificate requests from Linkerd proxies.
     pub linkerd: Option<SocketAddr>,
-    /// Istio's proxies; `None`: off.
+    /// Certificate requests from Istio proxies.
     pub istio: Option<SocketAddr>,
-    /// The bundle, for other trust domains; `None`: off.
+    /// The SPIFFE bundle endpoint, for other trust domains.
     pub bundle: Option<SocketAddr>,
-    /// The most connections of the HTTP listener; `None`: as many as this program and the system allow.
+    /// Maximum number of connections to the HTTP listener. If `None`, it is the highest that carrack and the operating
+    /// system allow.
     pub http_connections: Option<usize>,
-    /// Names of this machine, beside the server's own, by which clients without a token may ask the HTTP listener.
+    /// Host names, in addition to the server's own, under which clients without a token may reach the HTTP listener.
     pub http_names: Vec<String>,
 }
 
-/// The addresses that a server tells others. On a restart a host may be unspecified: the server then uses its recorded address.
+/// The addresses that a server advertises to other nodes. On a restart, a host may be unspecified (`0.0.0.0` or `::`).
+/// The server then uses its recorded address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advertise {
-    /// Of the raft listener.
+    /// Advertised address of the Raft listener.
     pub raft: HostPort,
-    /// Of the gRPC listener.
+    /// Advertised address of the gRPC listener.
     pub grpc: HostPort,
-    /// Of the WAN listener; `None`: it is off.
+    /// Advertised address of the WAN listener, or `None` if that listener is disabled.
     pub wan: Option<HostPort>,
 }
 
-/// What a secondary makes of tokens while the primary is silent.
+/// Settings for how a secondary treats ACL tokens while the primary is unreachable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AclSettings {
-    /// Tokens of all datacenters are honoured for this long after the primary was heard; `None`: however long it is silent, as
-    /// Consul's `extend-cache`.
+    /// How long global tokens are accepted after the last contact with the primary. `None` means no limit, like
+    /// Consul's `extend-cache` down policy.
     pub token_staleness_max: Option<Duration>,
 }
 
-/// How Linkerd's proxies are known.
+/// Settings for authenticating Linkerd proxies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkerdSettings {
-    /// The namespace of its control plane.
+    /// The Kubernetes namespace of Linkerd's control plane.
     pub namespace: String,
-    /// The auth method; `None`: the only one of the type `kubernetes`.
+    /// The auth method that authenticates the proxies. Defaults to the oldest method of type `kubernetes`.
     pub auth_method: Option<Name>,
 }
 
-/// How other trust domains poll the trust bundle.
+/// Settings for other trust domains that poll the trust bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BundleSettings {
-    /// Whether they poll it even though `listen.bundle` is off, for example through a reverse proxy.
+    /// Whether other trust domains poll the bundle even though `listen.bundle` is off, for example through a reverse
+    /// proxy.
     pub is_polled: bool,
     /// The published `spiffe_refresh_hint`, in whole seconds.
     pub refresh_hint: Duration,
 }
 
-/// How JWT-SVIDs are signed.
+/// Settings for signing JWT-SVIDs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtSettings {
-    /// Where clients of OpenID find the keys; `None`: nowhere.
+    /// The issuer URL, from which OpenID Connect clients discover the signing keys. `None` disables discovery.
     pub issuer: Option<String>,
-    /// The kind of key.
+    /// The type of the signing key.
     pub key_kind: KeyKind,
 }
 
-/// Timings and sizes of the replicated log.
+/// Raft timeouts and snapshot settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftSettings {
-    /// Time between a leader's heartbeats.
+    /// Interval between the leader's heartbeats.
     pub heartbeat_interval: Duration,
-    /// Shortest silence after which a follower stands for election.
+    /// Minimum time without leader contact before a follower starts an election.
     pub election_timeout_min: Duration,
-    /// Longest such silence.
+    /// Maximum time without leader contact before a follower starts an election.
     pub election_timeout_max: Duration,
-    /// Log entries after which a snapshot is taken.
+    /// Number of log entries between snapshots.
     pub snapshot_threshold: u64,
-    /// Log entries kept behind a snapshot.
+    /// Number of log entries retained after a snapshot covers them.
     pub trailing_logs: u64,
 }
 
-/// Form and amount of log lines.
+/// Log format and level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSettings {
-    /// The form.
     pub format: LogFormat,
-    /// A filter in `tracing`'s form, such as `info` or `info,carrack_raft=debug`.
+    /// A filter in `tracing`'s `EnvFilter` syntax, such as `info` or `info,carrack_raft=debug`.
     pub level: String,
 }
 
-/// The form of log lines.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// Pretty on a terminal, JSON otherwise.
     Auto,
-    /// For people.
+    /// Human-readable text.
     Pretty,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -216,23 +221,23 @@ impl fmt::Display for LogFormat {
 /// A host name or IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
-    /// The host, an IPv6 address without brackets.
+    /// The host name or IP address. IPv6 addresses have no brackets.
     pub host: String,
-    /// The port.
     pub port: u16,
 }
 
-/// The longest host name (RFC 1035 section 2.3.4).
+/// Maximum length of a host name (RFC 1035 section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
 
 impl HostPort {
-    /// Whether the host is `0.0.0.0` or `::`.
+    /// Returns `true` if the host is `0.0.0.0` or `::`.
     pub fn is_unspecified(&self) -> bool {
         self.host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_unspecified())
     }
 }
 
-/// The addresses to try with a token: those of `server_address`, then the token's own, without duplicates.
+/// Returns the server addresses to try when joining with a token: first those from `server_address`, then those in the
+/// token, without duplicates.
 pub fn configured_first(configured: &[HostPort], of_token: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let all = configured.iter().map(ToString::to_string).chain(of_token.iter().cloned());
@@ -246,10 +251,10 @@ impl FromStr for HostPort {
         if let Ok(address) = text.parse::<SocketAddr>() {
             return Ok(Self { host: address.ip().to_string(), port: address.port() });
         }
-        let (host, port) = text.rsplit_once(':').ok_or("it has no port")?;
+        let (host, port) = text.rsplit_once(':').ok_or("the port is missing")?;
         let port = port.parse::<u16>().ok().filter(|port| *port > 0);
         let port =
-            port.ok_or_else(|| format!("`{}` is no port", Given::new(text.rsplit(':').next().unwrap_or_default())))?;
+            port.ok_or_else(|| format!("`{}` is not a valid port", Given::new(text.rsplit(':').next().unwrap_or_default())))?;
         host_name(host).map(|host| Self { host, port })
     }
 }
@@ -263,41 +268,40 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Checks a host name's characters and length; IP addresses pass.
+/// Validates the characters and length of a host name. IP addresses are also accepted.
 fn host_name(text: &str) -> Result<String, String> {
     let is_address = text.parse::<std::net::IpAddr>().is_ok();
-    // Digits and dots alone are an address that lost a part.
+    // A name that has only digits and dots is most likely a mistyped IP address.
     let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
         && !text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match !text.is_empty() && text.len() <= HOST_BYTES_MAX && (is_address || is_name) {
         true => Ok(text.into()),
-        false => Err(format!("`{}` is no host name or IP address", Given::new(text))),
+        false => Err(format!("`{}` is not a valid host name or IP address", Given::new(text))),
     }
 }
 
-/// What the configuration is for.
+/// The kind of startup that a configuration is validated for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// The first server of a datacenter: `recovery_recipient` or `without_recovery` is needed.
+    /// Bootstrapping the first server of a datacenter, which requires `recovery_recipient` or `without_recovery`.
     Bootstrap,
-    /// Any other start.
+    /// Any other startup.
     Start,
 }
 
-/// A configuration with what is worth telling about it.
+/// A loaded configuration, with its warnings and the source of each value.
 #[derive(Clone, Debug)]
 pub struct Loaded<C = Config> {
-    /// The configuration.
     pub config: C,
-    /// What looks like a mistake but is none for certain.
+    /// Warnings about settings that are valid but probably mistakes.
     pub warnings: Vec<String>,
     sources: BTreeMap<&'static str, Source>,
-    /// The value of each setting in the form of the file; settings without a value are absent.
+    /// The TOML value of each setting. Unset settings are omitted.
     values: Vec<(&'static str, toml::Value)>,
 }
 
 impl<C> Loaded<C> {
-    /// The settings whose values differ.
+    /// Returns the names of the settings whose values differ in `other`.
     pub fn changed(&self, other: &Self) -> Vec<&'static str> {
         let of = |loaded: &Self, name: &str| {
             loaded.values.iter().find(|(of, _)| *of == name).map(|(_, value)| value.clone())
@@ -306,30 +310,31 @@ impl<C> Loaded<C> {
         names.into_iter().filter(|name| of(self, name) != of(other, name)).collect()
     }
 
-    /// Whether the operator set it, in the file, the environment or a flag.
+    /// Returns `true` if the operator set `name` in the file, in the environment or with a flag.
     pub fn is_given(&self, name: &str) -> bool {
         !matches!(self.source(name), Source::Default | Source::Found)
     }
 
-    /// The warning that a setting has no effect; `None` unless the operator set it.
+    /// Returns a warning that the setting `name` has no effect, or `None` if the operator did not set it.
     pub fn no_effect(&self, name: &str, why: &str) -> Option<String> {
         self.is_given(name).then(|| format!("{name} ({}) has no effect: {why}", self.source(name)))
     }
 
-    /// Where the value of a setting comes from.
+    /// Returns the source of a setting's value.
     pub fn source(&self, name: &str) -> Source {
         self.sources.get(name).cloned().unwrap_or(Source::Default)
     }
 }
 
-/// Reads and validates a configuration; every problem is in the error.
+/// Reads and validates a server's configuration. The error lists all problems, not just the first.
 pub fn load(layers: &Layers, purpose: Purpose) -> Result<Loaded, ConfigError> {
     let mut loaded = load_as(layers, &key::SERVER, |reader| validate::config(reader, purpose), Config::values)?;
     loaded.warnings.extend(unused::of_server(&loaded, layers));
     Ok(loaded)
 }
 
-/// Reads what is told by the settings of a schema. `read` gives `None` only if the reader has problems.
+/// Loads a configuration with the settings of `schema`. `read` must return `None` only if it has added a problem to the
+/// reader.
 fn load_as<C>(
     layers: &Layers,
     schema: &'static key::Schema,

@@ -1,5 +1,5 @@
-//! The directory that holds everything one server keeps: who it is, its keys, its log, its snapshots. It is locked while a
-//! process uses it, and it knows whether it is empty, complete, or left half made by a crash.
+//! A server's data directory, which holds its identity, keys, Raft log and snapshots. The directory is locked while a
+//! process uses it. It can be empty, initialized, or partially initialized after a crash.
 
 mod identity;
 mod storage;
@@ -27,46 +27,51 @@ use crate::{
 const IDENTITY: &str = "identity.toml";
 const STORE: &str = "store-id";
 const SERVER_CA: &str = "server-ca.pem";
-/// By which address of this machine the others reach the server, where it was found and not configured.
+/// File that stores the server's advertised IP address, if that address was detected rather than configured.
 const ADDRESS: &str = "advertised-address";
 const KEYS: &str = "keys";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 const AUDIT: &str = "audit";
-/// What entitles somebody on another machine to make the first management token.
+/// File with the secret that authorizes a remote client to bootstrap the ACL system, which creates the first management
+/// token.
 pub const BOOTSTRAP_SECRET: &str = "acl-bootstrap-secret";
-/// The index with which an operator allows it to be made once more: Consul's name for the file.
+/// File into which an operator writes the reset index to allow another ACL bootstrap. The name is the same as in
+/// Consul.
 pub const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
-/// With this file an operator says that every other server of the datacenter is lost for good, and this one goes on alone.
+/// Marker file with which an operator requests single-server recovery, after all other servers of the datacenter are
+/// permanently lost.
 pub const GO_ON_ALONE: &str = "go-on-alone";
 
-/// The longest file of this directory that is read: ten roots of the server CA have less.
+/// Maximum size of the small files in this directory. It is enough for ten server CA roots.
 const IDENTITY_BYTES_MAX: usize = 64 * 1024;
 
-/// Whether a directory holds a server that has begun or joined.
+/// Returns `true` if the directory belongs to a server that has bootstrapped or joined a datacenter.
 pub fn holds_server(root: &Path) -> bool {
     root.join(IDENTITY).exists()
 }
 
-/// The server to which a directory belongs, for whoever only wants its name. What is wrong with the directory its start says.
+/// Returns the identity of the server that owns the directory, without locking it. Errors yield `None`, because server
+/// startup reports them later.
 pub(crate) fn server_of(root: &Path) -> Option<NodeIdentity> {
     let text = read_text_blocking(&root.join(IDENTITY), IDENTITY_BYTES_MAX).ok()?;
     NodeIdentity::from_text(&text).ok()
 }
 
-/// The address of this machine that a server found when it joined and was told none, if the machine still has it.
+/// Returns the advertised address that the server detected when it joined without a configured one, if this machine
+/// still has that address.
 pub(crate) fn remembered_address(root: &Path) -> Option<IpAddr> {
     let text = read_text_blocking(&root.join(ADDRESS), IDENTITY_BYTES_MAX).ok()?;
     let address = text.trim().parse().ok()?;
     UdpSocket::bind((address, 0)).is_ok().then_some(address)
 }
 
-/// Whether the server detected its advertised address, as opposed to being configured with it.
+/// Returns `true` if the server's advertised address was detected rather than configured.
 pub(crate) fn has_detected_address(root: &Path) -> bool {
     root.join(ADDRESS).exists()
 }
 
-/// An opened data directory.
+/// An open data directory.
 pub struct DataDirectory {
     root: PathBuf,
     place: Arc<dyn Place>,
@@ -79,141 +84,131 @@ impl fmt::Debug for DataDirectory {
     }
 }
 
-/// What a data directory holds.
+/// The initialization state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// Nothing: a server may begin or join here.
+    /// The directory is empty, so a server can bootstrap or join with it.
     Empty,
-    /// A bootstrap or a join began here and did not end. Repeating the same command goes on with it.
+    /// A bootstrap or join was interrupted. Repeating the same command resumes it.
     HalfMade {
-        /// What is there already, relative to the directory.
+        /// The non-empty subdirectories, relative to the data directory.
         found: Vec<String>,
     },
-    /// A server.
+    /// The directory belongs to the server with this identity.
     Initialised(Box<NodeIdentity>),
 }
 
-/// A data directory cannot be used.
+/// An error from opening or using a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirectoryError {
-    /// Another process uses it.
+    /// Another process holds the directory's lock.
     #[error(
-        "the data directory {path} is in use by another process{holder}: stop that one, or choose another directory",
+        "the data directory {path} is in use by another process{holder}: stop that process, or use a different directory",
         path = path.display(),
         holder = holder.map(|id| format!(" (process id {id})")).unwrap_or_default()
     )]
     InUse {
-        /// The directory.
         path: PathBuf,
-        /// The process that holds the lock, if it said so.
+        /// The ID of the process that holds the lock, if the lock file contains it.
         holder: Option<u32>,
     },
-    /// Others than its owner can enter it.
+    /// Users other than the owner can access the directory.
     #[error(
-        "the data directory {path} has mode {mode:04o}: others than its owner can enter it; run `chmod 700 {path}`",
+        "the data directory {path} has mode {mode:04o}, which lets other users access it; run `chmod 700 {path}`",
         path = path.display()
     )]
     Exposed {
-        /// The directory.
         path: PathBuf,
-        /// Its mode.
         mode: u32,
     },
-    /// The identity is there, a part that belongs to it is not.
+    /// The identity file exists, but a required subdirectory is missing or empty.
     #[error(
-        "the data directory {path} belongs to server {name} (node id {node}) but its {part} is gone: if `carrack status` on another server shows a leader, run `carrack members remove {name}` there, and once that has said that it is removed join again with an empty directory, which gives this server a new node id; if none does, keep this directory and start the servers that are off; only if half of the servers or more are lost for good, this one included, follow docs/operations/recovery.md",
+        "the data directory {path} belongs to server {name} (node id {node}), but its `{part}` subdirectory is missing or empty. If `carrack status` on another server shows a leader, run `carrack members remove {name}` there, wait until it reports the removal, and join again with an empty directory, which gives this server a new node id. If no server shows a leader, keep this directory and start the servers that are down. Follow docs/operations/recovery.md only if at least half of the servers, including this one, are permanently lost",
         path = path.display()
     )]
     PartMissing {
-        /// The directory.
         path: PathBuf,
         /// The server's name.
         name: String,
-        /// The server's node id.
+        /// The server's node ID.
         node: u64,
-        /// The missing part.
+        /// The name of the missing subdirectory.
         part: &'static str,
     },
-    /// Nothing is there where a server is expected.
+    /// The directory is empty, but an initialized server was expected.
     #[error(
-        "the data directory {path} is empty: begin a datacenter with `carrack server --bootstrap`, or join one with `carrack server --join TOKEN`, where `carrack token join` on a server of it makes the token",
+        "the data directory {path} is empty: create a new datacenter with `carrack server --bootstrap`, or join an existing one with `carrack server --join TOKEN`; to get a token, run `carrack token join` on one of its servers",
         path = path.display()
     )]
     Empty {
-        /// The directory.
         path: PathBuf,
     },
     /// A bootstrap or a join was interrupted.
     #[error(
-        "the data directory {path} is half made ({found}): a bootstrap or a join was interrupted; repeat the same command with the same token to go on with it, or remove the directory to start over",
+        "the data directory {path} is only partially initialized (it contains {found}), because a bootstrap or join was interrupted; repeat the same command with the same token to resume, or delete the directory to start over",
         path = path.display(),
         found = found.join(", ")
     )]
     HalfMade {
-        /// The directory.
         path: PathBuf,
-        /// What is there.
+        /// The non-empty subdirectories.
         found: Vec<String>,
     },
-    /// The identity file cannot be used.
+    /// The identity file is invalid.
     #[error("the identity file {path} cannot be used", path = path.display())]
     Identity {
-        /// The file.
         path: PathBuf,
-        /// Why.
         source: IdentityError,
     },
-    /// An identity is there already.
-    #[error("the data directory {path} belongs to a server already", path = path.display())]
+    /// The directory already holds a different identity.
+    #[error("the data directory {path} already belongs to a server", path = path.display())]
     AlreadyInitialised {
-        /// The directory.
         path: PathBuf,
     },
-    /// The operating system failed.
+    /// A file system operation failed.
     #[error("cannot {what} {path}", path = path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The operation that failed, as a verb phrase.
         what: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
         source: io::Error,
     },
 }
 
 impl DataDirectory {
-    /// The data directory `root`, whose bytes are in `place`.
+    /// Creates a handle for the data directory at `root`, backed by the storage `place`.
     pub fn new(root: &Path, place: Arc<dyn Place>) -> Self {
         let files = place.files();
         Self { root: root.into(), place, files }
     }
 
-    /// The directory itself.
+    /// Returns the directory's path.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Opens the keys.
+    /// Opens the key store.
     pub fn keys(&self) -> Result<Arc<dyn KeyStore>, KeyStoreError> {
         self.place.keys()
     }
 
-    /// Opens the log.
+    /// Returns a function that opens the Raft log's storage engine.
     pub fn log(&self) -> OpenEngine {
         self.place.log()
     }
 
-    /// Opens the snapshots, with the high-water file.
+    /// Opens the snapshot directory, which also holds the high-water file.
     pub fn snapshots(&self) -> Result<Arc<dyn Files>, DataDirectoryError> {
         self.place.snapshots().map_err(|source| io_error("open", &self.root.join(SNAPSHOTS), source))
     }
 
-    /// How much space there is; `None`: nobody limits it.
+    /// Returns the free and total disk space, or `None` if the storage has no size limit.
     pub fn space(&self) -> Result<Option<Space>, DataDirectoryError> {
         self.place.space().map_err(|source| io_error("measure the free space of", &self.root, source))
     }
 
-    /// What is in it. The identity is written last, so its presence means that a bootstrap or a join came to its end.
+    /// Returns the directory's initialization state. The identity file is written last, so its presence means that a
+    /// bootstrap or join completed.
     pub fn contents(&self) -> Result<Contents, DataDirectoryError> {
         let Some(identity) = self.identity()? else {
             let found = self.found()?;
@@ -228,7 +223,8 @@ impl DataDirectory {
         Ok(Contents::Initialised(Box::new(identity)))
     }
 
-    /// The server that it belongs to; an error that says what to do if it belongs to none.
+    /// Returns the identity of the server that owns the directory. Fails with advice if the directory is not
+    /// initialized.
     pub fn server(&self) -> Result<NodeIdentity, DataDirectoryError> {
         let path = self.root.clone();
         match self.contents()? {
@@ -238,8 +234,8 @@ impl DataDirectory {
         }
     }
 
-    /// The id of the store that this directory gets: the one of an interrupted try, or a new one from `draw`. A repeated bootstrap
-    /// or join must find the log that the first one made.
+    /// Returns the store ID for a bootstrap or join, generating it with `draw` and persisting it on the first attempt.
+    /// A retry reuses the ID, because it must open the log that the interrupted attempt created.
     pub fn new_store(&self, draw: impl FnOnce() -> StoreId) -> Result<StoreId, DataDirectoryError> {
         let path = self.root.join(STORE);
         match self.read(STORE) {
@@ -255,7 +251,7 @@ impl DataDirectory {
         Ok(store)
     }
 
-    /// Makes the directory that of a server: the last step of a bootstrap or a join. Repeating it is success.
+    /// Writes the identity file, which is the last step of a bootstrap or join. Idempotent.
     pub fn write_identity(&self, identity: &NodeIdentity) -> Result<(), DataDirectoryError> {
         match self.identity()? {
             Some(existing) if existing == *identity => return Ok(()),
@@ -266,7 +262,7 @@ impl DataDirectory {
         self.put(IDENTITY, &text)
     }
 
-    /// Puts the server CA's roots where an operator finds them: clients trust them as `CARRACK_CACERT`.
+    /// Writes the server CA's root certificates to `server-ca.pem`, which clients can use as `CARRACK_CACERT`.
     pub fn write_server_ca(&self, roots_pem: &str) -> Result<(), DataDirectoryError> {
         if self.read(SERVER_CA).is_ok_and(|found| found == roots_pem) {
             return Ok(());
@@ -274,13 +270,13 @@ impl DataDirectory {
         self.put(SERVER_CA, roots_pem)
     }
 
-    /// Remembers for later starts by which address of this machine the other servers are reached.
+    /// Stores the detected advertised address for later startups.
     pub fn remember_address(&self, address: &str) -> Result<(), DataDirectoryError> {
         let text = format!("{address}\n");
         if self.read(ADDRESS).is_ok_and(|found| found == text) { Ok(()) } else { self.put(ADDRESS, &text) }
     }
 
-    /// Deletes the remembered address, after the operator has configured one.
+    /// Deletes the stored advertised address. Call it once the operator has configured an address.
     pub fn forget_address(&self) -> Result<(), DataDirectoryError> {
         if self.read_if_there(ADDRESS)?.is_none() {
             return Ok(());
@@ -288,7 +284,7 @@ impl DataDirectory {
         self.files.remove(ADDRESS).map_err(|source| io_error("delete", &self.root.join(ADDRESS), source))
     }
 
-    /// Writes the secret for the first management token, if none is there.
+    /// Writes the ACL bootstrap secret, unless one already exists.
     pub fn write_bootstrap_secret(&self, secret: &Uuid) -> Result<(), DataDirectoryError> {
         match self.bootstrap_secret()? {
             Some(_) => Ok(()),
@@ -296,18 +292,20 @@ impl DataDirectory {
         }
     }
 
-    /// The secret for the first management token, where this server has begun its datacenter and there is no such token yet.
+    /// Returns the ACL bootstrap secret. It exists only on the server that bootstrapped the datacenter, and only until
+    /// the first management token is created.
     pub fn bootstrap_secret(&self) -> Result<Option<Uuid>, DataDirectoryError> {
         let text = self.read_if_there(BOOTSTRAP_SECRET)?;
         Ok(text.and_then(|text| text.trim().parse().ok()))
     }
 
-    /// What an operator has written into the file that allows another first management token.
+    /// Returns the content of the `acl-bootstrap-reset` file, with which an operator allows another ACL bootstrap.
     pub fn bootstrap_reset(&self) -> Result<Option<String>, DataDirectoryError> {
         self.read_if_there(BOOTSTRAP_RESET)
     }
 
-    /// There is a management token: what allowed it is good for no other one.
+    /// Deletes the ACL bootstrap secret and the reset file after a management token was created, so that they cannot be
+    /// reused.
     pub fn forget_bootstrap(&self) -> Result<(), DataDirectoryError> {
         let remove =
             |name: &str| self.files.remove(name).map_err(|source| io_error("delete", &self.root.join(name), source));
@@ -315,12 +313,12 @@ impl DataDirectory {
         remove(BOOTSTRAP_RESET)
     }
 
-    /// Whether this server goes on without the others.
+    /// Returns `true` if the operator has requested single-server recovery with the `go-on-alone` file.
     pub fn goes_on_alone(&self) -> Result<bool, DataDirectoryError> {
         Ok(self.read_if_there(GO_ON_ALONE)?.is_some())
     }
 
-    /// It does: the next start is one like all others.
+    /// Deletes the `go-on-alone` file after single-server recovery, so that the next startup is a normal one.
     pub fn has_gone_on_alone(&self) -> Result<(), DataDirectoryError> {
         self.files.remove(GO_ON_ALONE).map_err(|source| io_error("delete", &self.root.join(GO_ON_ALONE), source))
     }
@@ -353,7 +351,8 @@ impl DataDirectory {
         NodeIdentity::from_text(&text).map(Some).map_err(|source| identity_error(&path, source))
     }
 
-    /// The parts that are there although nothing has been finished, in order.
+    /// Returns the non-empty subdirectories, in a fixed order. Without an identity file, they are left over from an
+    /// interrupted bootstrap or join.
     fn found(&self) -> Result<Vec<String>, DataDirectoryError> {
         let mut found = Vec::new();
         for part in [KEYS, LOG, SNAPSHOTS, AUDIT] {

@@ -1,5 +1,5 @@
-//! Expressions that choose among records, in the grammar of Consul's `filter` and of its binding rules' selectors (hashicorp/go-bexpr):
-//! `ServiceName == web and "dc1" in Datacenters`.
+//! Boolean filter expressions in the go-bexpr grammar (hashicorp/go-bexpr), which Consul uses for its `filter`
+//! parameter and for binding rule selectors. Example: `ServiceName == web and "dc1" in Datacenters`.
 
 mod escapes;
 mod parser;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use self::parser::Origin;
 
-/// Why a text is no expression.
+/// An error from parsing an expression, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} at character {place}")]
 pub struct BadExpression {
@@ -18,7 +18,7 @@ pub struct BadExpression {
     place: usize,
 }
 
-/// A parsed expression, with its patterns compiled.
+/// A parsed expression, with its regular expressions compiled.
 #[derive(Clone, Debug)]
 pub struct Expression {
     root: Node,
@@ -30,7 +30,7 @@ enum Node {
     And(Vec<Self>),
     Or(Vec<Self>),
     Not(Box<Self>),
-    /// `wants`: whether the test shall hold of the value, or not.
+    /// A comparison. `wants` is `false` if it is negated.
     Test {
         selector: Selector,
         test: Test,
@@ -38,10 +38,10 @@ enum Node {
     },
 }
 
-/// Where a value stands: the names on the way to it.
+/// The path to a field, as a list of field names.
 pub type Selector = Vec<String>;
 
-/// What is asked of a value.
+/// A comparison that is applied to a field's value.
 #[derive(Clone, Debug)]
 pub enum Test {
     Is(String),
@@ -56,27 +56,30 @@ impl Expression {
         parser::parse(text, Origin::New)
     }
 
-    /// Parses a stored selector. Where [`Self::parse`] would reject a part that feature level 2 accepted, that part keeps its old meaning.
+    /// Parses a stored selector. Syntax that feature level 2 accepted, but that [`Self::parse`] rejects, keeps its old
+    /// meaning.
     pub fn parse_stored(text: &str) -> Result<Self, BadExpression> {
         parser::parse(text, Origin::Stored)
     }
 
-    /// Whether feature level 2, which dropped backslashes in double quotes, read it differently.
+    /// Returns `true` if feature level 2 interpreted this expression differently, because it dropped backslashes in
+    /// double-quoted strings.
     pub const fn has_changed_meaning(&self) -> bool {
         self.has_changed_meaning
     }
 
-    /// Evaluates a selector on the fields of a login. An absent field counts as the empty string.
+    /// Evaluates a binding rule selector on the fields of a login. An absent field counts as the empty string.
     pub fn holds(&self, fields: &Value) -> bool {
         self.root.holds(fields, &Value::String(String::new()), &|_| false)
     }
 
-    /// Evaluates a filter on a row. An absent field is empty, and equal to nothing. Rows omit their empty lists; `is_list` knows their names.
+    /// Evaluates a filter on a row of a list response. An absent field is empty and is not equal to any value. Rows
+    /// omit empty lists, so `is_list` must report which field names are lists.
     pub fn holds_of_row(&self, row: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
         self.root.holds(row, &Value::Null, is_list)
     }
 
-    /// Every field that it reads, with the test that it applies.
+    /// Returns every field that the expression reads, with the comparison applied to it.
     pub fn tests(&self) -> Vec<(&Selector, &Test)> {
         self.root.tests()
     }
@@ -106,8 +109,8 @@ impl Node {
     }
 }
 
-/// Whether it holds of the value that these names lead to. On the way through a list one element for which it does is enough, also where
-/// the test is negated, as with Consul.
+/// Returns `true` if `test` passes for the value at the path `names`. If the path crosses a list, one matching element
+/// is enough. As in Consul, that also applies to negated comparisons.
 fn holds_at(value: &Value, names: &[String], test: &dyn Fn(&Value) -> bool) -> bool {
     match (names, value) {
         ([], value) => test(value),
@@ -133,7 +136,7 @@ impl Test {
     }
 }
 
-/// A single value as it is written in expressions.
+/// Returns a scalar value as a string for comparison, or `None` for null, arrays and objects.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),

@@ -1,5 +1,5 @@
-//! What an agent is told. Who it is comes with its token, and where its servers are it hears from them; a server has to be named only to
-//! one that was away while all of them went elsewhere.
+//! An agent's configuration. The agent gets its identity from its join token, and learns the server addresses from the
+//! servers. A server address needs to be configured only if all servers moved while the agent was offline.
 
 use std::{
     net::SocketAddr,
@@ -14,42 +14,42 @@ use super::{
     ConfigError, HostPort, Layers, Loaded, LogSettings, files, key::AGENT, load_as, read::Reader, show, validate,
 };
 
-/// What stands for a listener that is not there.
+/// The setting value that disables a listener.
 const OFF: &str = "off";
 /// The size of `sun_path` (unix(7)) without its terminating zero. It is smaller on macOS and the BSDs.
 pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
-/// Everything that an agent is told, validated.
+/// An agent's validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentConfig {
-    /// Where it keeps its key.
+    /// Directory that holds the agent's key.
     pub data_dir: PathBuf,
-    /// Servers of its datacenter beside those that it has heard of.
+    /// Server addresses to try in addition to those that the agent has learned.
     pub server_addresses: Vec<HostPort>,
-    /// Where it answers the workloads of its host; loopback.
+    /// Loopback address of the HTTP API for local workloads.
     pub http: SocketAddr,
-    /// The most connections there; `None`: as many as this program and the system allow.
+    /// Maximum number of connections to the HTTP listener. If `None`, it is the highest that carrack and the operating
+    /// system allow.
     pub http_connections: Option<usize>,
-    /// Names of this machine, beside the agent's own, by which clients without a token may ask it.
+    /// Host names, in addition to the agent's own, under which clients without a token may reach the HTTP listener.
     pub http_names: Vec<String>,
-    /// How long it answers by what it knows while no server is heard; `None`: always.
+    /// How long the agent serves cached data while no server is reachable. `None` means no limit.
     pub staleness_max: Option<Duration>,
-    /// Where the programs of its host get their identity; `None`: nowhere.
+    /// The Unix socket on which local workloads get their identity, or `None` if it is disabled.
     pub socket: Option<SocketSettings>,
-    /// The leaves that it keeps in files.
+    /// The certificates that the agent writes to files and renews.
     pub files: Vec<AgentFiles>,
-    /// Form and amount of log lines.
+    /// Log format and level.
     pub log: LogSettings,
 }
 
-/// The agent's socket.
+/// Settings of the agent's Unix socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketSettings {
-    /// Its file.
     pub path: PathBuf,
-    /// The auth method whose binding rules say what programs there are.
+    /// The auth method whose binding rules determine the identity of the workloads that connect.
     pub auth_method: Name,
-    /// What the platform has signed for the pod; `None`: the kernel says who calls.
+    /// File with the pod's platform-signed token. If `None`, callers are identified by the socket's peer credentials.
     pub bearer_token_file: Option<PathBuf>,
 }
 
@@ -101,21 +101,22 @@ impl AgentConfig {
     }
 }
 
-/// `Some(None)`: there is none.
+/// Reads the socket settings. Returns `Some(None)` if the socket is disabled.
 fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
-    let remedy = "write its path, such as /run/carrack/agent.sock or unix:///run/carrack/agent.sock";
+    let remedy = "use a path such as /run/carrack/agent.sock or unix:///run/carrack/agent.sock";
     let path = reader.read("listen.socket", remedy, |text| match text {
         OFF => Ok(None),
         text => place_of_socket(text).map(Some),
     });
     let method =
-        reader.read("socket.auth_method", "write the name of an auth method", |text| Name::parse("auth method", text));
+        reader.read("socket.auth_method", "use the name of an auth method", |text| Name::parse("auth method", text));
     let bearer_token_file = reader.text("socket.bearer_token_file").map(PathBuf::from);
     let Some(path) = path? else { return Some(None) };
     Some(Some(SocketSettings { path, auth_method: method?, bearer_token_file }))
 }
 
-/// The path in a socket's address, which SPIFFE writes as `unix:///run/carrack/agent.sock`; a path alone is itself.
+/// Returns the path in a socket address, which is either a SPIFFE-style URI (`unix:///run/carrack/agent.sock`) or a
+/// plain path.
 pub fn path_of_socket(address: &str) -> &Path {
     address.strip_prefix("unix:").map_or(address, |path| path.strip_prefix("//").unwrap_or(path)).as_ref()
 }
@@ -123,16 +124,16 @@ pub fn path_of_socket(address: &str) -> &Path {
 fn place_of_socket(text: &str) -> Result<PathBuf, &'static str> {
     let path = path_of_socket(text);
     if !path.is_absolute() && (text.starts_with("unix:") || text.contains("://")) {
-        return Err("it is no address of a Unix socket with an absolute path");
+        return Err("a socket URI must use the unix: scheme and an absolute path");
     }
-    // One that is too long when it is absolute is found from this directory.
+    // If the absolute path would be too long for a socket, keep the path relative to the working directory.
     let absolute = std::path::absolute(path).ok().filter(|path| path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX);
     let path = absolute.unwrap_or_else(|| path.into());
     if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
         return Err(if cfg!(target_os = "linux") {
-            "a socket's path has at most 107 bytes"
+            "a Unix socket path can be at most 107 bytes long"
         } else {
-            "a socket's path has at most 103 bytes"
+            "a Unix socket path can be at most 103 bytes long"
         });
     }
     Ok(path)
@@ -140,21 +141,21 @@ fn place_of_socket(text: &str) -> Result<PathBuf, &'static str> {
 
 fn http(reader: &mut Reader) -> Option<SocketAddr> {
     const NAME: &str = "listen.http";
-    let address = reader.read(NAME, "write an IP address and a port, such as 127.0.0.1:8500", |text| match text
+    let address = reader.read(NAME, "use an IP address and a port, such as 127.0.0.1:8500", |text| match text
         .parse::<SocketAddr>(
     ) {
-        Ok(address) if address.port() == 0 => Err("port 0 would be another one at each start"),
+        Ok(address) if address.port() == 0 => Err("port 0 is not allowed, because the port would change on every start"),
         Ok(address) => Ok(address),
-        Err(_) => Err("it is no IP address with a port"),
+        Err(_) => Err("expected an IP address with a port"),
     })?;
     if !address.ip().is_loopback() {
         let remedy = format!("use 127.0.0.1:{}", address.port());
-        reader.refuse(NAME, "the answers hold private keys, and are for this machine alone", &remedy);
+        reader.refuse(NAME, "the agent's HTTP responses contain private keys, so it must listen on a loopback address", &remedy);
     }
     Some(address)
 }
 
-/// Reads and validates an agent's configuration; every problem is in the error.
+/// Reads and validates an agent's configuration. The error lists all problems, not just the first.
 pub fn load_agent(layers: &Layers) -> Result<Loaded<AgentConfig>, ConfigError> {
     let mut loaded = load_as(layers, &AGENT, AgentConfig::read, AgentConfig::values)?;
     loaded.warnings.extend(super::unused::of_agent(&loaded, layers));

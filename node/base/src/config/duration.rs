@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use carrack_authority::redacted::Given;
 
-/// Text that is not a duration.
+/// The error for text that is not a valid duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{}` is not a duration such as 72h, 1h30m or 150ms", Given::new(.0))]
 pub struct BadDuration(pub String);
 
-/// The longest duration in a request, in bytes. Go itself writes at most 26.
+/// Maximum length of a duration string in a request, in bytes. Go itself writes at most 26.
 const REQUEST_BYTES_MAX: usize = 64;
 /// Go's units in nanoseconds. `ms` comes before `m`, which is its prefix.
 const UNITS: [(&str, u128); 8] = [
@@ -32,7 +32,7 @@ pub fn parse(text: &str) -> Result<Duration, BadDuration> {
     duration.ok_or_else(|| BadDuration(text.into()))
 }
 
-/// Parses a duration in a request. As in Consul, it must fit Go's `time.Duration`, which ends at about 292 years.
+/// Parses a duration in a request. As in Consul, it must fit Go's `time.Duration`, whose maximum is about 292 years.
 pub fn parse_request(text: &str) -> Option<Duration> {
     let duration = (text.len() <= REQUEST_BYTES_MAX).then(|| parse(text).ok())??;
     i64::try_from(duration.as_nanos()).is_ok().then_some(duration)

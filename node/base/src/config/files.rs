@@ -1,4 +1,5 @@
-//! `[[files]]` of an agent's configuration: the leaves that it keeps in files, for programs that take their certificate from one.
+//! The `[[files]]` tables of an agent's configuration. Each describes a certificate that the agent writes to files and
+//! renews, for programs that load their certificate from disk.
 
 use std::{collections::BTreeSet, fmt::Display, path::PathBuf, str::FromStr};
 
@@ -8,24 +9,24 @@ use toml::Value;
 use super::{Problem, Source, read::Reader};
 use crate::leaf_files::{Access, FilesSettings, Telling};
 
-/// What they are called in the file.
+/// The name of the tables in the configuration file.
 pub(super) const TABLES: &str = "files";
-/// One host has fewer programs than this that take a certificate from a file.
+/// Maximum number of `[[files]]` tables. It is more than one host realistically needs.
 const FILES_MAX: usize = 64;
-/// The settings of each.
+/// The settings that a `[[files]]` table accepts.
 const KEYS: [&str; 8] =
     ["service", "directory", "token_file", "owner", "mode", "exec", "signal", "pkcs12_password_file"];
 
-/// A leaf that an agent keeps in files.
+/// The settings for one certificate that an agent writes to files and renews.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentFiles {
-    /// Which, and where.
+    /// The service, the output directory and related settings.
     pub files: FilesSettings,
-    /// The file with the secret of the token by whose right it is issued.
+    /// File that holds the secret of the ACL token with which the certificate is requested.
     pub token_file: PathBuf,
 }
 
-/// One of the tables while it is read.
+/// The parser state for one `[[files]]` table.
 struct Entry<'a> {
     number: usize,
     table: &'a toml::Table,
@@ -33,13 +34,13 @@ struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// `None`: it is not set, or it is a problem.
+    /// Reads an optional setting. Returns `None` if it is unset, or if it is invalid, which also records a problem.
     fn read<T: FromStr<Err: Display>>(&mut self, name: &'static str, remedy: &str) -> Option<T> {
         let text = match self.table.get(name)? {
             Value::String(text) => text.clone(),
-            // As programmers write a mode: 0o640.
+            // Accept a mode written as a TOML octal integer, such as 0o640.
             Value::Integer(mode) if name == "mode" => format!("{mode:o}"),
-            _ => return self.refuse(name, "it is no text", remedy),
+            _ => return self.refuse(name, "expected a string", remedy),
         };
         match text.parse() {
             Ok(_) if text.is_empty() => self.refuse(name, "it is empty", remedy),
@@ -49,12 +50,12 @@ impl Entry<'_> {
     }
 
     fn require<T: FromStr<Err: Display>>(&mut self, name: &'static str, remedy: &str) -> Option<T> {
-        if self.table.contains_key(name) { self.read(name, remedy) } else { self.refuse(name, "it is missing", remedy) }
+        if self.table.contains_key(name) { self.read(name, remedy) } else { self.refuse(name, "this setting is required", remedy) }
     }
 
     fn refuse<T>(&mut self, name: &str, why: &str, remedy: &str) -> Option<T> {
         let value = self.table.get(name).filter(|_| KEYS.contains(&name)).and_then(Value::as_str).map(str::to_owned);
-        let why = format!("in [[{TABLES}]] number {}: {why}", self.number);
+        let why = format!("in [[{TABLES}]] table number {}: {why}", self.number);
         self.problems.push(Problem {
             key: format!("{TABLES}.{name}"),
             value,
@@ -67,19 +68,19 @@ impl Entry<'_> {
 
     fn all(&mut self) -> Option<AgentFiles> {
         for unknown in self.table.keys().filter(|name| !KEYS.contains(&name.as_str())) {
-            self.refuse::<()>(unknown, "there is no such setting", &format!("the settings are {}", KEYS.join(", ")));
+            self.refuse::<()>(unknown, "there is no such setting", &format!("valid settings are {}", KEYS.join(", ")));
         }
-        let service: Option<ServiceName> = self.require("service", "name the service, such as web");
-        let directory = self.require("directory", "name a directory that is for these files alone");
-        let token_file = self.require("token_file", "name the file with the secret of a token that may be the service");
-        let owner = self.read("owner", "write a user, and a group behind a colon if that differs");
-        let mode = self.read("mode", "write \"0600\" or \"0640\"").unwrap_or_default();
-        let command = self.read("exec", "write it like \"nginx -s reload\"").map(Telling::Run);
-        let signal = self.read("signal", "write it like \"HUP:/run/nginx.pid\"").map(Telling::Signal);
+        let service: Option<ServiceName> = self.require("service", "set it to the service name, such as web");
+        let directory = self.require("directory", "set it to a directory that holds only these files");
+        let token_file = self.require("token_file", "set it to a file that holds the secret of a token with permission to get certificates for the service");
+        let owner = self.read("owner", "use USER or USER:GROUP");
+        let mode = self.read("mode", "use \"0600\" or \"0640\"").unwrap_or_default();
+        let command = self.read("exec", "use a command such as \"nginx -s reload\"").map(Telling::Run);
+        let signal = self.read("signal", "use SIGNAL:PIDFILE, such as \"HUP:/run/nginx.pid\"").map(Telling::Signal);
         if command.is_some() && signal.is_some() {
-            self.refuse::<()>("signal", "exec is set too", "leave one of them out");
+            self.refuse::<()>("signal", "signal and exec cannot both be set", "remove one of them");
         }
-        let pkcs12_password_file = self.read("pkcs12_password_file", "name the file with the password");
+        let pkcs12_password_file = self.read("pkcs12_password_file", "set it to the file that holds the PKCS#12 password");
         let access = Access { owner, mode };
         let (service, telling) = (service?.0, command.or(signal));
         let files = FilesSettings { service, directory: directory?, access, telling, pkcs12_password_file };
@@ -97,7 +98,7 @@ impl FromStr for ServiceName {
     }
 }
 
-/// The tables; what is wrong in them is among the reader's problems.
+/// Reads all `[[files]]` tables. Errors are added to the reader's problems.
 pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
     let tables = std::mem::take(&mut reader.tables);
     let mut problem = |why: String, remedy: &str| {
@@ -106,8 +107,8 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
     };
     if tables.len() > FILES_MAX {
         problem(
-            format!("there are {}, the most is {FILES_MAX}", tables.len()),
-            "keep the others with `carrack leaf get --renew`",
+            format!("there are {} tables, but the limit is {FILES_MAX}", tables.len()),
+            "use `carrack leaf get --renew` for the remaining certificates",
         );
         return Vec::new();
     }
@@ -116,7 +117,7 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
         let mut entry = Entry { number, table, problems: Vec::new() };
         if let Some(files) = entry.all() {
             if !directories.insert(files.files.directory.clone()) {
-                entry.refuse::<()>("directory", "another one has it too", "give each a directory of its own");
+                entry.refuse::<()>("directory", "another table uses the same directory", "give each table its own directory");
             }
             all.push(files);
         }
@@ -126,7 +127,7 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
     all
 }
 
-/// The tables in the form of the file; none is no setting.
+/// Converts the tables back to TOML. Returns `None` if there are none.
 pub(super) fn shown(all: &[AgentFiles]) -> Option<Value> {
     let table = |AgentFiles { files, token_file }: &AgentFiles| {
         let path = |path: &PathBuf| path.display().to_string();

@@ -1,37 +1,37 @@
-//! Every setting of a server and of an agent, once: its key in the file, its flag, its default, what it is for. File, environment, flags and
-//! `config show` follow it.
+//! The single definition of every server and agent setting: its TOML key, flag, default and help text. The file parser,
+//! environment variables, flags and `config show` are all derived from it.
 
-/// One setting.
+/// The definition of one setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// The key in the TOML file, with its table: `listen.raft`.
+    /// The key in the TOML file, including its table, such as `listen.raft`.
     pub name: &'static str,
-    /// The long flag without its dashes: `listen-raft`.
+    /// The long flag without the leading dashes, such as `listen-raft`.
     pub flag: &'static str,
-    /// The form of its value, for help.
+    /// The value placeholder shown in `--help`.
     pub form: &'static str,
-    /// The value without any setting; empty: none, or derived from other settings.
+    /// The default value. It is empty if there is no default or if the default is derived from other settings.
     pub default: &'static str,
-    /// What it is for: one line of help.
+    /// One line of help text.
     pub about: &'static str,
 }
 
-/// The settings of one kind of process.
+/// The settings of one kind of process: server or agent.
 #[derive(Debug)]
 pub struct Schema {
-    /// Each of them, in the order of `config show`.
+    /// All settings, in the order in which `config show` prints them.
     pub keys: &'static [Key],
-    /// How their environment variables begin.
+    /// The prefix of the settings' environment variables.
     prefix: &'static str,
-    /// The command that prints all of them.
+    /// The command that prints all settings.
     pub show: &'static str,
-    /// What the file has any number of, each as a table of its own: `[[files]]`.
+    /// The name of the file's array of tables, if it has one, such as `[[files]]`.
     pub tables: Option<&'static str>,
 }
 
 /// The settings of a server.
 pub static SERVER: Schema = Schema { keys: KEYS, prefix: VARIABLE_PREFIX, show: "carrack config show", tables: None };
-/// The settings of an agent. What a server has too has the same name and flag.
+/// The settings of an agent. A setting that servers also have uses the same key and flag.
 pub static AGENT: Schema = Schema {
     keys: AGENT_KEYS,
     prefix: "CARRACK_AGENT_",
@@ -40,67 +40,69 @@ pub static AGENT: Schema = Schema {
 };
 
 impl Schema {
-    /// The environment variable of a setting: `CARRACK_LISTEN_RAFT`.
+    /// Returns the name of a setting's environment variable, such as `CARRACK_LISTEN_RAFT`.
     pub fn variable(&self, key: &Key) -> String {
         format!("{}{}", self.prefix, key.name.replace('.', "_").to_uppercase())
     }
 
-    /// The setting of this name.
+    /// Looks up a setting by its key.
     pub fn find(&self, name: &str) -> Option<&'static Key> {
         self.keys.iter().find(|key| key.name == name)
     }
 
-    /// The setting whose name is most like this one, for "did you mean"; `None` if none is close.
+    /// Returns the setting whose key is most similar to `name`, for a "did you mean" hint. Returns `None` if no key is
+    /// close.
     pub fn closest(&self, name: &str) -> Option<&'static Key> {
         if name.len() > NAME_BYTES_MAX {
             return None;
         }
         let last = |name: &'static str| name.rsplit('.').next().unwrap_or(name);
         let distance = |key: &&Key| edits(name, key.name).min(edits(name, last(key.name)));
-        // Of a short name that many edits leave nothing.
+        // Allow fewer edits for short names, which would otherwise match almost anything.
         let most = EDITS_MAX.min(name.len() / 3);
         self.keys.iter().min_by_key(distance).filter(|key| distance(key) <= most)
     }
 
-    /// Whether there is a table of this name.
+    /// Returns `true` if `name` is a TOML table that contains settings, such as `listen`.
     pub fn is_table(&self, name: &str) -> bool {
         self.keys.iter().any(|key| key.name.split_once('.').is_some_and(|(table, _)| table == name))
     }
 }
 
-/// Whether a variable that begins like one of ours is one: of a server, of an agent, or of the command line.
+/// Returns `true` if a server, an agent or the CLI reads the environment variable `name`.
 pub fn is_known_variable(name: &str) -> bool {
     let is_of = |schema: &Schema| schema.keys.iter().any(|key| schema.variable(key) == name);
     OTHER_VARIABLES.contains(&name) || is_of(&SERVER) || is_of(&AGENT)
 }
 
 impl Key {
-    /// Whether the flag stands without a value.
+    /// Returns `true` if the setting is a boolean whose flag takes no value.
     pub fn is_switch(&self) -> bool {
         self.form == SWITCH
     }
 
-    /// Whether there may be several values: the flag is repeated, the file has a list, and one text has them with [`SEPARATOR`] between.
+    /// Returns `true` if the setting accepts several values. They are given as a repeated flag, a TOML array, or one
+    /// string delimited by [`SEPARATOR`].
     pub fn is_list(&self) -> bool {
         [ADDRESSES, NAMES].contains(&self.form)
     }
 }
 
-/// How each environment variable of carrack begins.
+/// The prefix of all of carrack's environment variables.
 pub const VARIABLE_PREFIX: &str = "CARRACK_";
-/// The form of a setting whose flag stands without a value.
+/// The value placeholder of a boolean setting, whose flag takes no value.
 const SWITCH: &str = "true|false";
-/// The form of a setting that names any number of servers.
+/// The value placeholder of a list of server addresses.
 const ADDRESSES: &str = "HOST[:PORT]";
-/// The form of a setting that gives this machine any number of names.
+/// The value placeholder of a list of host names.
 const NAMES: &str = "HOST";
-/// What stands between the values of a list.
+/// The delimiter between the values of a list.
 pub const SEPARATOR: &str = ",";
 
-/// The variable that overrides `log.level`, of servers, agents and everything else that logs.
+/// The environment variable that overrides `log.level` for servers, agents and every other command that logs.
 pub const LOG_VARIABLE: &str = "CARRACK_LOG";
 
-/// Variables that begin like settings and are read by the command line itself.
+/// `CARRACK_*` environment variables that are not settings, and that the CLI reads directly.
 pub const OTHER_VARIABLES: [&str; 11] = [
     "CARRACK_AGENT_TOKEN",
     "CARRACK_BOOTSTRAP_SECRET",
@@ -125,135 +127,136 @@ macro_rules! keys {
 keys! {
     AGENT_KEYS:
     "data_dir", "data-dir", "DIR", "/var/lib/carrack-agent":
-        "Directory for the agent's key and certificate; made if missing, private to this user";
+        "Directory for the agent's key and certificate; created if missing, and accessible only to this user";
     "server_address", "server-address", ADDRESSES, "":
-        "A server of the datacenter, where those that the agent knew are no more; default port 8503; may be repeated";
+        "Address of a server in the datacenter, for when the servers that the agent knows are unreachable; default port 8503; may be repeated";
     "staleness_max", "staleness-max", "DURATION|unlimited", "unlimited":
-        "How long the agent answers by what it knows while no server is heard";
+        "How long the agent keeps serving cached data while no server is reachable";
     "listen.http", "listen-http", "IP:PORT", "127.0.0.1:8500":
-        "Where the agent answers the workloads of this host; loopback only";
+        "Address of the HTTP API for local workloads; loopback only";
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
-        "Most connections at once to listen.http; auto: 65536, or fewer where the system limits open files";
+        "Maximum concurrent connections to listen.http; auto: 65536, or fewer if the open file limit is lower";
     "listen.http_names", "http-name", NAMES, "":
-        "A name of this machine by which clients without a token may ask listen.http, beside its own and localhost; may be repeated";
+        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach listen.http; may be repeated";
     "listen.socket", "listen-socket", "PATH|off", "off":
-        "Unix socket at which programs of this host get their identity: SPIFFE's Workload API, Envoy's SDS and ext_authz";
+        "Unix socket that serves the SPIFFE Workload API, Envoy SDS and Envoy ext_authz to local workloads";
     "socket.auth_method", "socket-auth-method", "NAME", "unix":
-        "Auth method whose binding rules say what the programs at listen.socket are";
+        "Auth method whose binding rules determine the identity of workloads that connect to listen.socket";
     "socket.bearer_token_file", "socket-bearer-token-file", "FILE", "":
-        "In a pod: what the platform has signed for it, read for each login; every program at listen.socket is the pod's";
+        "File with the pod's platform-signed token, reread at each login; every client of listen.socket gets the pod's identity";
     "log.format", "log-format", "auto|pretty|json", "auto":
-        "Form of log lines; auto: pretty on a terminal, JSON otherwise";
+        "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info":
-        "Least level of log lines, or a filter such as info,carrack=debug";
+        "Minimum log level, or a filter such as info,carrack=debug";
 }
 
 keys! {
     KEYS:
     "data_dir", "data-dir", "DIR", "/var/lib/carrack":
-        "Directory for keys, log and snapshots; made if missing, private to this user";
+        "Directory for keys, the Raft log and snapshots; created if missing, and accessible only to this user";
     "disk_reserve", "disk-reserve", "SIZE|auto", "auto":
-        "Free space beside the data directory below which no leaf, token or other new record is taken; auto: by the size of the disk";
+        "Minimum free space on the data directory's disk, below which new certificates, tokens and other records are rejected; auto: derived from the disk size";
     "datacenter", "datacenter", "NAME", "dc1":
         "Name of this server's datacenter";
     "node_name", "node-name", "NAME", "":
-        "Name of this server; default: as the data directory has it, else the host's name";
+        "Name of this server; default: the name stored in the data directory, otherwise the host name";
     "trust_domain", "trust-domain", "NAME", "":
-        "At bootstrap: the trust domain; default: <uuid>.carrack";
+        "SPIFFE trust domain, used at bootstrap only; default: <uuid>.carrack";
     "recovery_recipient", "recovery-recipient", "AGE1...", "":
-        "At bootstrap: age public key to which the root key is sealed too";
+        "age public key to which the root key is also encrypted, for disaster recovery; used at bootstrap only";
     "without_recovery", "without-recovery", SWITCH, "false":
-        "At bootstrap: no recovery key; the root key is lost with the servers' keys";
+        "Bootstrap without a recovery key; the root key is then unrecoverable if the servers' keys are lost";
     "server_address", "server-address", ADDRESSES, "":
-        "Another server, or one of the primary, where none is found at the recorded addresses; default port 8503; may be repeated";
+        "Address of another server in this datacenter or in the primary, for when the recorded addresses are unreachable; default port 8503; may be repeated";
     "default_intention_policy", "default-intention-policy", "allow|deny", "":
-        "What holds between services that no intention is about; default: as ACLs have it, deny";
+        "Action for connections that no intention matches; default: the ACL default policy, which is deny";
     "listen.address", "listen-address", "IP", "0.0.0.0":
-        "Address of the raft, grpc, wan and https listeners that have none of their own";
+        "IP address for the raft, grpc, wan and https listeners, unless they are configured individually";
     "listen.raft", "listen-raft", "IP:PORT", "":
-        "Raft and cluster, between servers; default port 8300";
+        "Listen address for Raft and cluster traffic between servers; default port 8300";
     "listen.grpc", "listen-grpc", "IP:PORT", "":
-        "gRPC of agents and first contact of joining servers; default port 8503";
+        "Listen address for gRPC from agents and joining servers; default port 8503";
     "listen.wan", "listen-wan", "IP:PORT|off", "":
-        "Servers of other datacenters; default port 8302";
+        "Listen address for servers of other datacenters; default port 8302";
     "listen.http", "listen-http", "IP:PORT|off", "127.0.0.1:8500":
-        "Consul-compatible HTTP, loopback only";
+        "Listen address for the Consul-compatible HTTP API; loopback only";
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
-        "Most connections at once to listen.http; auto: 65536, or fewer where the system limits open files";
+        "Maximum concurrent connections to listen.http; auto: 65536, or fewer if the open file limit is lower";
     "listen.http_names", "http-name", NAMES, "":
-        "A name of this machine by which clients without a token may ask listen.http, beside its own and localhost; may be repeated";
+        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach listen.http; may be repeated";
     "listen.https", "listen-https", "IP:PORT|off", "":
-        "Consul-compatible HTTP over TLS; default port 8501";
+        "Listen address for the Consul-compatible HTTP API over TLS; default port 8501";
     "listen.metrics", "listen-metrics", "IP:PORT|off", "off":
-        "Own plain listener for /metrics, /livez and /readyz, beside the HTTP listener's";
+        "Additional plain HTTP listener that serves only /metrics, /livez and /readyz";
     "listen.linkerd", "listen-linkerd", "IP:PORT|off", "off":
-        "Where Linkerd's proxies get their certificates, in place of Linkerd's identity service, whose port is 8080";
+        "Listen address for certificate requests from Linkerd proxies; replaces Linkerd's identity service, which uses port 8080";
     "listen.istio", "listen-istio", "IP:PORT|off", "off":
-        "Where Istio's proxies get their certificates, when their caAddress leads here";
+        "Listen address for certificate requests from Istio proxies; point their caAddress at it";
     "listen.bundle", "listen-bundle", "IP:PORT|off", "off":
-        "Where other trust domains get this one's bundle and the keys of its JWT-SVIDs; shows this server's SPIFFE id";
+        "Listen address from which other trust domains fetch the trust bundle and JWT-SVID keys; authenticated with this server's SPIFFE ID";
     "bundle.polled", "bundle-polled", SWITCH, "false":
-        "Other trust domains poll the trust bundle, so rotations wait three refresh intervals before activation; implied by listen.bundle";
+        "Declare that other trust domains poll the trust bundle, so a root rotation waits three refresh intervals before activation; implied by listen.bundle";
     "bundle.refresh_hint", "bundle-refresh-hint", "DURATION", "5m":
         "Interval at which other trust domains should poll the trust bundle (spiffe_refresh_hint); whole seconds from 1s to 24h";
     "jwt.issuer", "jwt-issuer", "URL", "":
-        "Where clients of OpenID find the keys of JWT-SVIDs: the `iss` in each, and what /.well-known/openid-configuration says";
+        "OpenID Connect issuer URL from which clients discover the JWT-SVID keys; used as the `iss` claim and in /.well-known/openid-configuration";
     "jwt.key_type", "jwt-key-type", "ec-p256|ec-p384|rsa-2048|rsa-3072|rsa-4096", "ec-p256":
-        "Kind of key by which this server signs JWT-SVIDs";
+        "Type of the key with which this server signs JWT-SVIDs";
     "istio.auth_method", "istio-auth-method", "NAME", "":
-        "Auth method of the type kubernetes that knows Istio's proxies; default: the oldest";
+        "Auth method of type kubernetes that authenticates Istio proxies; default: the oldest such method";
     "linkerd.namespace", "linkerd-namespace", "NAME", "linkerd":
-        "Namespace of Linkerd's control plane in Kubernetes: a part of its proxies' names";
+        "Kubernetes namespace of Linkerd's control plane, which is part of each proxy's identity name";
     "linkerd.auth_method", "linkerd-auth-method", "NAME", "":
-        "Auth method of the type kubernetes that knows Linkerd's proxies; default: the oldest";
+        "Auth method of type kubernetes that authenticates Linkerd proxies; default: the oldest such method";
     "advertise.address", "advertise-address", "HOST", "":
-        "Address under which other machines reach this one; default: listen.address, or on a restart the recorded address";
+        "Host name or IP address at which other machines reach this server; default: listen.address, or on a restart the recorded address";
     "advertise.raft", "advertise-raft", "HOST:PORT", "":
-        "Where other servers reach listen.raft; default: advertise.address and its port";
+        "Address at which other servers reach listen.raft; default: advertise.address with the listener's port";
     "advertise.grpc", "advertise-grpc", "HOST:PORT", "":
-        "Where others reach listen.grpc; default: advertise.address and its port";
+        "Address at which agents and joining servers reach listen.grpc; default: advertise.address with the listener's port";
     "advertise.wan", "advertise-wan", "HOST:PORT", "":
-        "Where servers of other datacenters reach listen.wan; default: advertise.address and its port";
+        "Address at which servers of other datacenters reach listen.wan; default: advertise.address with the listener's port";
     "ca.leaf_cert_ttl", "leaf-cert-ttl", "DURATION", "72h":
-        "At bootstrap: life of leaves";
+        "TTL of leaf certificates; used at bootstrap only";
     "ca.intermediate_cert_ttl", "intermediate-cert-ttl", "DURATION", "8760h":
-        "At bootstrap: life of issuers";
+        "TTL of issuer (intermediate CA) certificates; used at bootstrap only";
     "ca.root_cert_ttl", "root-cert-ttl", "DURATION", "87600h":
-        "At bootstrap: life of roots";
+        "TTL of root certificates; used at bootstrap only";
     "ca.private_key_type", "private-key-type", "ec|ed25519|rsa", "ec":
-        "At bootstrap: key type of roots and issuers";
+        "Key type of roots and issuers; used at bootstrap only";
     "ca.private_key_bits", "private-key-bits", "BITS", "256":
-        "At bootstrap: key size of roots and issuers";
+        "Key size of roots and issuers, in bits; used at bootstrap only";
     "ca.csr_max_per_second", "csr-max-per-second", "NUMBER", "0":
-        "At bootstrap: CSRs a second, rounded up to a whole number; 0: derived from the CPU";
+        "Rate limit in CSRs per second, rounded up to a whole number; 0: derived from the CPU; used at bootstrap only";
     "ca.csr_max_concurrent", "csr-max-concurrent", "NUMBER", "0":
-        "At bootstrap: CSRs at once; 0: derived from the CPU";
+        "Maximum number of CSRs processed concurrently; 0: derived from the CPU; used at bootstrap only";
     "ca.halt_staleness_max", "halt-staleness-max", "DURATION|unlimited", "unlimited":
-        "In a secondary: how long it issues after the primary, which may have halted it, was heard";
+        "How long a secondary datacenter keeps issuing after losing contact with the primary, which may have halted issuance in the meantime";
     "acl.token_staleness_max", "token-staleness-max", "DURATION|unlimited", "unlimited":
-        "In a secondary: how long tokens of all datacenters are honoured after the primary was heard";
+        "How long a secondary datacenter keeps accepting global ACL tokens after losing contact with the primary";
     "raft.heartbeat_interval", "raft-heartbeat-interval", "DURATION", "100ms":
-        "Time between a leader's heartbeats";
+        "Interval between the Raft leader's heartbeats";
     "raft.election_timeout_min", "raft-election-timeout-min", "DURATION", "500ms":
-        "Shortest silence after which a follower stands for election";
+        "Minimum time without leader contact before a follower starts an election";
     "raft.election_timeout_max", "raft-election-timeout-max", "DURATION", "1s":
-        "Longest such silence";
+        "Maximum time without leader contact before a follower starts an election";
     "raft.snapshot_threshold", "raft-snapshot-threshold", "ENTRIES", "20000":
-        "Log entries after which a snapshot is taken";
+        "Number of Raft log entries between snapshots";
     "raft.trailing_logs", "raft-trailing-logs", "ENTRIES", "1000":
-        "Log entries kept behind a snapshot, for servers that are a little behind";
+        "Number of Raft log entries retained after a snapshot, so that slightly lagging servers can catch up from the log";
     "log.format", "log-format", "auto|pretty|json", "auto":
-        "Form of log lines; auto: pretty on a terminal, JSON otherwise";
+        "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info,openraft=error":
-        "Least level of log lines, or a filter such as info,carrack_raft=debug";
+        "Minimum log level, or a filter such as info,carrack_raft=debug";
 }
 
-/// More edits than this and a suggestion is a guess.
+/// Maximum edit distance for a "did you mean" suggestion.
 const EDITS_MAX: usize = 3;
-/// Longer names are not compared: no setting is near, and comparing is quadratic.
+/// Maximum length of a name for which a suggestion is computed. No setting is that long, and the comparison takes
+/// quadratic time.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Levenshtein's distance.
+/// Returns the Levenshtein distance between two strings.
 fn edits(left: &str, right: &str) -> usize {
     let right: Vec<char> = right.chars().collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();

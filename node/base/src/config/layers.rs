@@ -1,4 +1,5 @@
-//! File, environment and flags, laid over each other: a flag beats a variable, a variable beats the file, the file beats the default.
+//! Merges the configuration sources. In order of precedence, they are flags, environment variables, the file and
+//! defaults.
 
 use std::{
     collections::BTreeMap,
@@ -14,27 +15,27 @@ use super::{
 };
 use crate::input_file;
 
-/// The longest configuration file: a complete one with comments has about 4 KiB.
+/// Maximum size of the configuration file. A complete file with comments takes about 4 KiB.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// It looks like a space, and is none for TOML.
+/// U+00A0 looks like a space, but TOML does not treat it as whitespace.
 const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Where settings come from.
+/// The sources of a configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Layers {
-    /// The configuration file, if one is named.
+    /// Path of the configuration file, if there is one.
     pub file: Option<PathBuf>,
-    /// The environment.
+    /// The environment variables.
     pub environment: BTreeMap<String, String>,
-    /// The flags that were given, by the name of their key.
+    /// The values of the flags that were given, by setting key.
     pub flags: BTreeMap<&'static str, String>,
-    /// What is found by itself where nothing else says it, by the name of its key.
+    /// Values derived from the join token, by setting key. Every other source overrides them.
     pub found: BTreeMap<&'static str, String>,
 }
 
 impl Layers {
-    /// The process's own environment, a file and flags.
+    /// Combines `file` and `flags` with the environment of the current process.
     pub fn of_process(file: Option<PathBuf>, flags: BTreeMap<&'static str, String>) -> Self {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
@@ -43,26 +44,26 @@ impl Layers {
     }
 }
 
-/// A value as text, with its source.
+/// A setting's unparsed value and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Setting {
     pub(super) value: String,
     pub(super) source: Source,
 }
 
-/// Every value that was set, the problems met in reading them, and what looks like a mistake but is none for certain.
+/// The merged settings from all sources, with the problems and warnings found while reading them.
 #[derive(Debug)]
 pub(super) struct Overlay {
     pub(super) schema: &'static Schema,
     pub(super) settings: BTreeMap<&'static str, Setting>,
-    /// Those of [`Schema::tables`], in the order of the file.
+    /// The tables named by [`Schema::tables`], in file order.
     pub(super) tables: Vec<toml::Table>,
     pub(super) problems: Vec<Problem>,
     pub(super) warnings: Vec<String>,
 }
 
 impl Overlay {
-    /// Reads all three layers.
+    /// Reads and merges the file, the environment and the flags.
     pub(super) fn read(layers: &Layers, schema: &'static Schema) -> Result<Self, ConfigError> {
         let (settings, problems, warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut overlay = Self { schema, settings, tables: Vec::new(), problems, warnings };
@@ -92,17 +93,17 @@ impl Overlay {
         self.settings.insert(key.name, Setting { value, source });
     }
 
-    /// What decides on log lines whatever file and flags say.
+    /// Applies `CARRACK_LOG`, which overrides `log.level` from both the file and the flags.
     fn add_log_variable(&mut self, environment: &BTreeMap<String, String>) {
         let given = environment.get(LOG_VARIABLE).map(|value| value.trim()).filter(|value| !value.is_empty());
         let (Some(given), Some(key)) = (given, self.schema.find("log.level")) else { return };
         let mut value = given.to_owned();
         if level(given).is_none() {
-            // A filter too: a typing error keeps no server from its start.
+            // Treat the value as a target filter, so that a typo does not prevent the server from starting.
             value.push_str("=trace");
             let given = Given::new(given);
             self.warnings.push(format!(
-                "{LOG_VARIABLE} is no level: only what a part of the program with the name `{given}` says is logged"
+                "{LOG_VARIABLE} is not a log level, so it is treated as a target filter: only messages from the module `{given}` are logged"
             ));
         }
         self.set(key, value, Source::Variable(LOG_VARIABLE.into()));
@@ -119,7 +120,7 @@ impl Overlay {
                 (None, _) => self.add_unknown(name),
                 (Some(key), value) => match scalar(value).or_else(|| list(key, value)) {
                     Some(text) => self.set(key, text, Source::File),
-                    None => self.add_problem(name, value, "a text, a number, true or false is wanted", key),
+                    None => self.add_problem(name, value, "expected a string, a number, true or false", key),
                 },
             }
         }
@@ -131,31 +132,31 @@ impl Overlay {
         match tables.filter(|_| value.is_array()) {
             Some(tables) => self.tables = tables,
             None => self.problems.push(Problem {
-                remedy: format!("begin each of them with [[{name}]]"),
+                remedy: format!("start each table with [[{name}]]"),
                 key: name,
                 value: None,
                 source: Source::File,
-                why: "it is a table of its own for each, and there may be several".into(),
+                why: "expected an array of tables".into(),
             }),
         }
     }
 
     fn add_problem(&mut self, key: String, value: &toml::Value, why: &str, wanted: &Key) {
-        let remedy = format!("write {} = \"{}\"", wanted.name, wanted.form);
+        let remedy = format!("use {} = \"{}\"", wanted.name, wanted.form);
         let value = Some(value.to_string());
         self.problems.push(Problem { key, value, source: Source::File, why: why.into(), remedy });
     }
 
     fn add_unknown(&mut self, key: String) {
         let remedy = match (self.schema.closest(&key), key.split_once('.')) {
-            // In TOML every line after a table's head belongs to that table.
+            // In TOML, every key after a table header belongs to that table.
             (_, Some((table, name))) if self.schema.find(name).is_some() => {
-                format!("{name} stands below [{table}]: move it to the top of the file")
+                format!("{name} is a top-level setting but appears under [{table}]: move it to the top of the file")
             }
             (Some(closest), _) => format!("did you mean {}?", closest.name),
             (None, _) => format!("remove it; `{}` prints every setting", self.schema.show),
         };
-        // What is no setting of ours may be anything, also a secret of another program.
+        // Do not print the value of an unknown key, because it could be another program's secret.
         self.problems.push(Problem {
             key,
             value: None,
@@ -165,11 +166,12 @@ impl Overlay {
         });
     }
 
-    /// Only a warning: an orchestrator sets variables of this form for a service that is named carrack.
+    /// Warns about unknown `CARRACK_*` variables. They are not an error, because an orchestrator such as Kubernetes
+    /// sets such variables for a service named carrack.
     fn warn_of_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
         let ours = environment.keys().filter(|name| name.starts_with(VARIABLE_PREFIX));
         let unknown = ours.filter(|name| !is_known_variable(name));
-        self.warnings.extend(unknown.map(|name| format!("{name} is set, but there is no such setting: it is ignored")));
+        self.warnings.extend(unknown.map(|name| format!("ignoring the environment variable {name}: there is no such setting")));
     }
 }
 
@@ -183,7 +185,7 @@ fn scalar(value: &toml::Value) -> Option<String> {
     }
 }
 
-/// The values of a list, as a variable has them.
+/// Joins a TOML array of strings into the delimited form that an environment variable uses.
 fn list(key: &Key, value: &toml::Value) -> Option<String> {
     let values = value.as_array().filter(|_| key.is_list())?;
     let texts: Option<Vec<&str>> = values.iter().map(toml::Value::as_str).collect();
@@ -205,7 +207,7 @@ fn read_table(path: &Path) -> Result<toml::Table, ConfigError> {
         let is_web_space = text.get(span.start..).is_some_and(|rest| rest.starts_with(NO_BREAK_SPACE));
         let reason = match is_web_space {
             true => {
-                "a no-break space stands there, as in text that was copied from a web page: write a plain one".into()
+                "found a no-break space (U+00A0), which often comes from text copied from a web page: replace it with a regular space".into()
             }
             false => error.message().to_owned(),
         };

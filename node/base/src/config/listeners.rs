@@ -1,4 +1,4 @@
-//! Where a server listens and what it tells others: the rules of each address and those between them.
+//! Reads and validates a server's listen and advertise addresses, individually and against each other.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,13 +8,14 @@ use super::{
     validate::{http_connections, http_names},
 };
 
-/// The port of each listener that has no setting of its own.
+/// The default ports of the listeners.
 const RAFT_PORT: u16 = 8300;
 pub(super) const GRPC_PORT: u16 = 8503;
 const WAN_PORT: u16 = 8302;
 const HTTPS_PORT: u16 = 8501;
 
-/// What was read of each listener: `None` is a problem that was told, `Some(None)` a listener that is off.
+/// The parsed listener settings. `None` means that a problem was recorded, and `Some(None)` that the listener is
+/// disabled.
 pub(super) struct Listeners {
     raft: Option<SocketAddr>,
     grpc: Option<SocketAddr>,
@@ -31,7 +32,7 @@ pub(super) struct Listeners {
 
 impl Listeners {
     pub(super) fn read(reader: &mut Reader) -> Self {
-        let address = reader.read("listen.address", "write an IP address such as 0.0.0.0", str::parse::<IpAddr>);
+        let address = reader.read("listen.address", "use an IP address such as 0.0.0.0", str::parse::<IpAddr>);
         let at = |port| address.map(|address| SocketAddr::new(address, port));
         let listeners = Self {
             raft: needed(reader, "listen.raft", at(RAFT_PORT)),
@@ -70,8 +71,8 @@ impl Listeners {
 
     fn refuse_http_beyond_loopback(&self, reader: &mut Reader) {
         let Some(http) = self.http.flatten().filter(|http| !http.ip().is_loopback()) else { return };
-        let remedy = format!("use 127.0.0.1:{}, and listen.https for other machines", http.port());
-        reader.refuse("listen.http", "plain HTTP carries tokens and is served on loopback only", &remedy);
+        let remedy = format!("use 127.0.0.1:{}, and use listen.https for remote clients", http.port());
+        reader.refuse("listen.http", "plain HTTP would expose tokens, so it must listen on a loopback address", &remedy);
     }
 
     fn refuse_shared_ports(&self, reader: &mut Reader) {
@@ -89,27 +90,30 @@ impl Listeners {
         let on: Vec<_> = all.into_iter().filter_map(|(name, address)| Some((name, address?))).collect();
         for (position, (name, address)) in on.iter().enumerate() {
             if let Some((other, at)) = on[..position].iter().find(|(_, other)| clash(*other, *address)) {
-                let why = format!("{address} is taken by {other} ({at})");
+                let why = format!("{address} conflicts with {other} ({at})");
                 reader.refuse(name, &why, "give each listener its own port");
             }
         }
     }
 
-    /// The addresses for others; one that nobody can connect to is a problem. `remembered`: what was found at an earlier start.
-    /// `is_recorded`: the datacenter has recorded this server's addresses, so a host may stay unspecified until the log is open.
+    /// Determines the advertised addresses, and records a problem for one that no client could connect to.
+    ///
+    /// `remembered` is the address detected at an earlier startup. `is_recorded` means that the datacenter has recorded
+    /// this server's addresses, so a host may stay unspecified until the Raft log is open.
     pub(super) fn advertise(
         &self,
         reader: &mut Reader,
         remembered: Option<IpAddr>,
         is_recorded: bool,
     ) -> Option<Advertise> {
-        let host = reader.read("advertise.address", "write a host name or IP address without a port", host_name);
+        let host = reader.read("advertise.address", "use a host name or IP address without a port", host_name);
         let (host, found) = match reader.is_given("advertise.address") {
             true => (host, None),
             false => (None, host.or_else(|| remembered.map(|address| address.to_string()))),
         };
         let host = host.filter(|host| !refuse_unspecified(reader, "advertise.address", host));
-        // What was found is for listeners on every address of the machine; one that has an address of its own is reached there.
+        // A detected address applies only to listeners bound to all interfaces. A listener bound to a specific IP
+        // address advertises that address.
         let host_of = |listener: Option<SocketAddr>| {
             let found = found.as_deref().filter(|_| listener.is_some_and(|listener| listener.ip().is_unspecified()));
             host.as_deref().or(found)
@@ -118,10 +122,10 @@ impl Listeners {
         let grpc = advertised(reader, "advertise.grpc", host_of(self.grpc), self.grpc);
         let wan = self.advertised_wan(reader, host_of(self.wan.flatten()));
         if !is_recorded && [&raft, &grpc, &wan].into_iter().flatten().any(HostPort::is_unspecified) {
-            // Where the host was given and refused, that has been told.
+            // If `advertise.address` was set but is invalid, that problem has already been recorded.
             if reader.text("advertise.address").is_none() {
-                let why = "this server listens on every address of its machine and cannot know which one others reach";
-                let remedy = "set it to this machine's address, or set listen.address to a single one";
+                let why = "this server listens on all interfaces and cannot determine which address to advertise";
+                let remedy = "set it to the address at which other machines reach this one, or set listen.address to a specific IP address";
                 reader.refuse("advertise.address", why, remedy);
             }
             return None;
@@ -129,12 +133,12 @@ impl Listeners {
         Some(Advertise { raft: raft?, grpc: grpc?, wan })
     }
 
-    /// `None` if the listener is off, or a problem was told.
+    /// Returns the advertised WAN address, or `None` if the listener is disabled or a problem was recorded.
     fn advertised_wan(&self, reader: &mut Reader, host: Option<&str>) -> Option<HostPort> {
         const NAME: &str = "advertise.wan";
         if self.wan == Some(None) && reader.text(NAME).is_some() {
-            let why = "listen.wan is off, so no server of another datacenter can be answered there";
-            reader.refuse(NAME, why, "leave it out, or give listen.wan an address and a port");
+            let why = "listen.wan is off, so servers of other datacenters cannot connect to this address";
+            reader.refuse(NAME, why, "remove it, or set listen.wan to an address and a port");
             return None;
         }
         advertised(reader, NAME, host, self.wan.flatten())
@@ -146,31 +150,32 @@ fn clash(left: SocketAddr, right: SocketAddr) -> bool {
     left.port() == right.port() && (left.ip() == right.ip() || is_any)
 }
 
-/// A listener's address: `Some(None)` is off, `None` a problem.
+/// Reads a listener's address. Returns `Some(None)` if the listener is disabled, and `None` if a problem was recorded.
 fn listener(reader: &mut Reader, name: &'static str, default: Option<SocketAddr>) -> Option<Option<SocketAddr>> {
     if reader.text(name).is_none() {
         return default.map(Some);
     }
-    reader.read(name, "write an IP address and a port, such as 127.0.0.1:8500", |text| match text {
+    reader.read(name, "use an IP address and a port, such as 127.0.0.1:8500", |text| match text {
         "off" => Ok(None),
         text => match text.parse::<SocketAddr>() {
-            Ok(address) if address.port() == 0 => Err("port 0 would be another one at each start".to_owned()),
+            Ok(address) if address.port() == 0 => Err("port 0 is not allowed, because the port would change on every start".to_owned()),
             Ok(address) => Ok(Some(address)),
-            Err(_) => Err("it is no IP address with a port".into()),
+            Err(_) => Err("expected an IP address with a port".into()),
         },
     })
 }
 
-/// The address of a listener that no server can do without.
+/// Reads the address of a listener that cannot be disabled.
 fn needed(reader: &mut Reader, name: &'static str, default: Option<SocketAddr>) -> Option<SocketAddr> {
     let address = listener(reader, name, default);
     if address == Some(None) {
-        reader.refuse(name, "a server cannot do without this listener", "give it an address and a port");
+        reader.refuse(name, "this listener is required and cannot be turned off", "set it to an address and a port");
     }
     address.flatten()
 }
 
-/// The address for others: the setting, or the host with the listener's port, or the listener's own address.
+/// Returns a listener's advertised address. In order of precedence, that is the setting `name`, `host` with the
+/// listener's port, or the listen address.
 fn advertised(
     reader: &mut Reader,
     name: &'static str,
@@ -178,7 +183,7 @@ fn advertised(
     listener: Option<SocketAddr>,
 ) -> Option<HostPort> {
     if reader.text(name).is_some() {
-        let given = reader.read(name, "write a host and a port, such as 10.0.0.1:8300", str::parse::<HostPort>)?;
+        let given = reader.read(name, "use a host and a port, such as 10.0.0.1:8300", str::parse::<HostPort>)?;
         return Some(given).filter(|given| !refuse_unspecified(reader, name, &given.host));
     }
     let listener = listener?;
@@ -189,7 +194,7 @@ fn advertised(
 fn refuse_unspecified(reader: &mut Reader, name: &'static str, host: &str) -> bool {
     let is_refused = HostPort { host: host.into(), port: 0 }.is_unspecified();
     if is_refused {
-        reader.refuse(name, "no client can connect to this address", "write this machine's own address");
+        reader.refuse(name, "clients cannot connect to a wildcard address", "use the address at which other machines reach this one");
     }
     is_refused
 }

@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, said to a person: which key, which value, why, what to do.
+//! Configuration errors for operators. Each names the setting, its value, the cause and the fix.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -6,12 +6,12 @@ use carrack_authority::redacted::Given;
 
 use crate::terminal_text::single_line;
 
-/// Where a value came from.
+/// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// Nobody set it.
+    /// The built-in default.
     Default,
-    /// The token with which this server joins says it, or the way to the servers that the token names.
+    /// Derived from the join token, or from the network route to the servers that the token lists.
     Found,
     /// The configuration file.
     File,
@@ -25,7 +25,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
-            Self::Found => f.write_str("by the token"),
+            Self::Found => f.write_str("from the join token"),
             Self::File => f.write_str("file"),
             Self::Variable(name) => f.write_str(name),
             Self::Flag(name) => write!(f, "--{name}"),
@@ -33,18 +33,17 @@ impl fmt::Display for Source {
     }
 }
 
-/// One setting that cannot be used.
+/// An invalid or missing setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The key in the file.
+    /// The setting's key in the configuration file.
     pub key: String,
-    /// The value that was given; `None`: none was, or it is not to be repeated.
+    /// The value that was given. `None` if there was none, or if it must not be printed.
     pub value: Option<String>,
-    /// Where it came from.
     pub source: Source,
-    /// Why it cannot be used.
+    /// The reason why the setting is invalid.
     pub why: String,
-    /// What to do about it.
+    /// Advice on how to fix the setting.
     pub remedy: String,
 }
 
@@ -63,31 +62,28 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Why a configuration was not accepted.
+/// An error from loading a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {path}")]
     Unreadable {
-        /// The file.
         path: PathBuf,
-        /// The system's reason.
         #[source]
         source: io::Error,
     },
-    /// The file is not TOML. The parser's own words show the line, which may hold a secret.
-    #[error("the configuration file {path} is not TOML: line {line}, column {column}: {}", reason.lines().next().unwrap_or_default())]
+    /// The file is not valid TOML. The parser's full error is not kept, because it quotes the line, which may contain a
+    /// secret.
+    #[error("the configuration file {path} is not valid TOML: line {line}, column {column}: {}", reason.lines().next().unwrap_or_default())]
     Syntax {
-        /// The file.
         path: PathBuf,
-        /// The line, from 1 upwards.
+        /// Line number, starting at 1.
         line: usize,
-        /// The character in it, from 1 upwards.
+        /// Column in characters, starting at 1.
         column: usize,
-        /// What is wrong there.
         reason: String,
     },
-    /// Settings that cannot be used: all of them.
+    /// All invalid or missing settings.
     #[error("the configuration has {}:{}", counted(.0.len()), list(.0))]
     Problems(Vec<Problem>),
 }

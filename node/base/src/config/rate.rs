@@ -1,6 +1,6 @@
-//! Rates in settings, such as `CSRMaxPerSecond`: whole numbers here, fractions with Consul.
+//! Parses rate settings such as `CSRMaxPerSecond`. Consul allows fractions, whereas carrack uses whole numbers.
 
-/// Reads a number that is not negative. One with a fraction is the next whole number, so that a low rate is not none.
+/// Parses a non-negative number. Fractions are rounded up, so that a low rate does not become 0.
 pub fn parse(text: &str) -> Option<u32> {
     let number: f64 = text.parse().ok()?;
     number.ceil().to_string().parse().ok()

@@ -1,4 +1,5 @@
-//! Settings as text become typed values; each one that cannot be used adds a problem, and reading goes on with the next.
+//! Parses settings from text into typed values. An invalid setting is recorded as a problem, and parsing continues with
+//! the next one.
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
@@ -10,11 +11,11 @@ use super::{
     rate,
 };
 
-/// Reads the values of an overlay and gathers the problems.
+/// Parses the merged settings and collects the problems.
 pub(super) struct Reader {
     schema: &'static Schema,
     settings: BTreeMap<&'static str, Setting>,
-    /// Those of [`Schema::tables`].
+    /// The tables named by [`Schema::tables`].
     pub(super) tables: Vec<toml::Table>,
     pub(super) problems: Vec<Problem>,
 }
@@ -29,19 +30,20 @@ impl Reader {
         Self { schema, settings, tables, problems }
     }
 
-    /// The text of a setting, or of its default; `None` if both are empty.
+    /// Returns a setting's text, or its default if it is unset. Returns `None` if that text is empty.
     pub(super) fn text(&self, name: &'static str) -> Option<&str> {
         let given = self.settings.get(name).map(|setting| setting.value.as_str());
         Some(given.unwrap_or(self.known(name).default)).filter(|text| !text.is_empty())
     }
 
-    /// Whether somebody has set it.
+    /// Returns `true` if the operator explicitly set the setting.
     pub(super) fn is_given(&self, name: &'static str) -> bool {
         let setting = self.settings.get(name);
         setting.is_some_and(|setting| !setting.value.is_empty() && setting.source != Source::Found)
     }
 
-    /// Reads a setting that has a value; a value that cannot be read is a problem.
+    /// Parses a setting with `read`. Returns `None` if it has no value, or if it is invalid, which also records a
+    /// problem.
     pub(super) fn read<T, E: Display>(
         &mut self,
         name: &'static str,
@@ -49,9 +51,9 @@ impl Reader {
         read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let text = self.text(name)?;
-        // `docker --env-file` and units keep the quotes that a shell would take away.
+        // `docker --env-file` and systemd units can pass on quotes that a shell would strip.
         if text.starts_with(['"', '\'']) {
-            self.refuse(name, "the quotes are a part of it", "write the value without quotes");
+            self.refuse(name, "the value contains literal quotes", "remove the quotes");
             return None;
         }
         match read(text) {
@@ -63,7 +65,7 @@ impl Reader {
         }
     }
 
-    /// Reads a setting that must have a value.
+    /// Parses a required setting. A missing value is recorded as a problem.
     pub(super) fn require<T, E: Display>(
         &mut self,
         name: &'static str,
@@ -71,54 +73,54 @@ impl Reader {
         read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         if self.text(name).is_none() {
-            self.refuse(name, "it has no default", remedy);
+            self.refuse(name, "this setting is required", remedy);
         }
         self.read(name, remedy, read)
     }
 
-    /// Reads a span of time.
+    /// Parses a duration.
     pub(super) fn duration(&mut self, name: &'static str) -> Option<Duration> {
-        self.read(name, "write it like 72h, 1h30m or 150ms", duration::parse)
+        self.read(name, "use a duration such as 72h, 1h30m or 150ms", duration::parse)
     }
 
-    /// Reads a whole number between bounds, both included.
+    /// Parses an integer in the inclusive range from `least` to `most`.
     pub(super) fn number(&mut self, name: &'static str, least: u64, most: u64) -> Option<u64> {
         let read = |text: &str| match text.parse::<u64>() {
             Ok(number) if (least..=most).contains(&number) => Ok(number),
-            _ => Err(format!("it is no whole number from {least} to {most}")),
+            _ => Err(format!("it is invalid or outside the range {least} to {most}")),
         };
-        self.read(name, &format!("write a whole number from {least} to {most}"), read)
+        self.read(name, &format!("use a whole number from {least} to {most}"), read)
     }
 
-    /// Reads a rate up to a bound. One with a fraction is the next whole number, as over HTTP.
+    /// Parses a rate of at most `most`. Fractions are rounded up, as in the HTTP API.
     pub(super) fn rate(&mut self, name: &'static str, most: u32) -> Option<u32> {
         let read = |text: &str| {
             let rate = rate::parse(text).filter(|rate| *rate <= most);
-            rate.ok_or_else(|| format!("it is no number from 0 to {most}"))
+            rate.ok_or_else(|| format!("it is invalid or outside the range 0 to {most}"))
         };
-        self.read(name, &format!("write a number from 0 to {most}"), read)
+        self.read(name, &format!("use a number from 0 to {most}"), read)
     }
 
-    /// Reads a switch.
+    /// Parses a boolean.
     pub(super) fn switch(&mut self, name: &'static str) -> Option<bool> {
-        self.read(name, "write true or false", |text| match text {
+        self.read(name, "use true or false", |text| match text {
             "true" => Ok(true),
             "false" => Ok(false),
-            _ => Err("it is neither true nor false"),
+            _ => Err("expected a boolean"),
         })
     }
 
-    /// Adds a problem for each setting that was given without a value although it needs one.
+    /// Records a problem for each setting that needs a value but was set to an empty string.
     pub(super) fn refuse_empty(&mut self) {
         let empty = self.settings.iter().filter(|(_, setting)| setting.value.is_empty()).map(|(name, _)| *name);
         let needed: Vec<&'static str> = empty.filter(|name| !self.known(name).default.is_empty()).collect();
         for name in needed {
-            let remedy = format!("leave it out for {}, or give it a value", self.known(name).default);
-            self.refuse(name, "it has no value", &remedy);
+            let remedy = format!("set a value, or remove the setting to use the default {}", self.known(name).default);
+            self.refuse(name, "the value is empty", &remedy);
         }
     }
 
-    /// Adds a problem about a setting.
+    /// Records a problem with a setting.
     pub(super) fn refuse(&mut self, name: &'static str, why: &str, remedy: &str) {
         let setting = self.settings.get(name);
         let default = Some(self.known(name).default).filter(|default| !default.is_empty());
@@ -131,14 +133,18 @@ impl Reader {
         });
     }
 
-    /// Where the value of a setting comes from.
+    /// Returns the source of a setting's value.
     pub(super) fn source(&self, name: &str) -> Source {
         self.settings.get(name).map_or(Source::Default, |setting| setting.source.clone())
     }
 
+    /// Returns the definition of the setting `name`.
+    ///
     /// # Panics
-    /// Panics if no such setting exists: names are written in this module only, and each is read in every test that loads.
+    ///
+    /// Panics if no such setting exists. Setting names are literals in the `config` module, and every test that loads a
+    /// configuration reads all of them.
     fn known(&self, name: &'static str) -> &'static Key {
-        self.schema.find(name).expect("the name of a setting is in the list of keys")
+        self.schema.find(name).expect("every setting name is defined in the schema")
     }
 }

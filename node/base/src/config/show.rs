@@ -1,10 +1,10 @@
-//! The effective configuration, in the form of the file that would give it, with where each value comes from.
+//! Formats the effective configuration as TOML, annotated with the source of each value.
 
 use super::{AUTO, Config, HostPort, Loaded, Recovery, Source, UNLIMITED, duration, key::SERVER, size};
 use crate::terminal_text::{is_printable, toml_string};
 
 impl Config {
-    /// The value of each setting in the form of the file; settings without a value are absent.
+    /// Returns the TOML value of each setting. Unset settings are omitted.
     pub fn values(&self) -> Vec<(&'static str, toml::Value)> {
         let found = SERVER.keys.iter().map(|key| (key.name, self.value(key.name)));
         found.filter_map(|(name, value)| Some((name, value?))).collect()
@@ -70,29 +70,30 @@ impl Config {
             "raft.trailing_logs" => number(self.raft.trailing_logs),
             "log.format" => text(&self.log.format),
             "log.level" => text(&self.log.level),
-            // `listen.address` and `advertise.address` only fill in others, which are shown.
+            // `listen.address` and `advertise.address` are omitted, because they only supply defaults for settings that
+            // are shown.
             _ => None,
         }
     }
 }
 
-/// A bound on connections in the form of the file.
+/// Converts a connection limit to its TOML value. `None` becomes `auto`.
 pub(super) fn connections(most: Option<usize>) -> Option<toml::Value> {
     let number = most.and_then(|most| i64::try_from(most).ok());
     Some(number.map_or_else(|| toml::Value::String(AUTO.to_owned()), toml::Value::Integer))
 }
 
-/// A bound on a span of time in the form of the file.
+/// Converts a duration limit to its TOML value. `None` becomes `unlimited`.
 pub(super) fn bound(most: Option<std::time::Duration>) -> toml::Value {
     toml::Value::String(most.map_or_else(|| UNLIMITED.to_owned(), duration::format))
 }
 
-/// A list of names in the form of the file; none is no setting.
+/// Converts host names to a TOML array. Returns `None` for an empty list.
 pub(super) fn names(names: &[String]) -> Option<toml::Value> {
     (!names.is_empty()).then(|| toml::Value::Array(names.iter().cloned().map(toml::Value::String).collect()))
 }
 
-/// A list of servers in the form of the file; none is no setting.
+/// Converts server addresses to a TOML array. Returns `None` for an empty list.
 pub(super) fn addresses(addresses: &[HostPort]) -> Option<toml::Value> {
     let texts: Vec<toml::Value> = addresses.iter().map(|address| toml::Value::String(address.to_string())).collect();
     (!texts.is_empty()).then_some(toml::Value::Array(texts))
@@ -112,7 +113,7 @@ fn inline_toml(value: &toml::Value) -> String {
 }
 
 impl<C> Loaded<C> {
-    /// The configuration as a TOML file with comments; read again, it gives the same configuration.
+    /// Formats the configuration as a TOML file with comments. Loading that file yields the same configuration.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();
         let mut table = "";
@@ -131,7 +132,7 @@ impl<C> Loaded<C> {
         text
     }
 
-    /// The configuration as nested objects.
+    /// Returns the configuration as nested TOML tables.
     pub fn to_table(&self) -> toml::Table {
         let mut root = toml::Table::new();
         for (name, value) in self.values.clone() {

@@ -1,21 +1,21 @@
-//! Amounts of bytes in the form that settings have: `512MiB`, `2GiB`.
+//! Parses and formats byte sizes in settings, such as `512MiB` and `2GiB`.
 
-/// Text that is no amount of bytes.
+/// The error for text that is not a valid byte size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no whole number with KiB, MiB, GiB or TiB")]
+#[error("expected a whole number followed by KiB, MiB, GiB or TiB")]
 pub(crate) struct BadSize;
 
-/// The units, the largest first.
+/// The units, largest first.
 const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
-/// Reads a whole number with its unit.
+/// Parses a whole number with a unit into bytes.
 pub(crate) fn parse(text: &str) -> Result<u64, BadSize> {
     let unit = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, bytes)));
     let (number, bytes) = unit.filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit())).ok_or(BadSize)?;
     number.parse::<u64>().ok().and_then(|number| number.checked_mul(*bytes)).ok_or(BadSize)
 }
 
-/// Writes an amount in the form that `parse` reads, in the largest unit that shows all of it; parts of a KiB are dropped.
+/// Formats a size for `parse`, in the largest unit that represents it exactly. Fractions of a KiB are dropped.
 pub(crate) fn format(bytes: u64) -> String {
     let whole = UNITS.iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(*unit));
     whole.map_or_else(|| format!("{}KiB", bytes >> 10), |(name, unit)| format!("{}{name}", bytes / unit))

@@ -1,4 +1,5 @@
-//! Warnings about valid settings that have no effect: their listener is off, or they are for the other kind of process.
+//! Warnings about valid settings that have no effect, because their listener is disabled or because they apply to the
+//! other kind of process (server or agent).
 
 use super::{
     Layers, Loaded,
@@ -29,7 +30,8 @@ pub(super) fn of_agent(loaded: &Loaded<AgentConfig>, layers: &Layers) -> Vec<Str
     off.chain(misplaced_variables(layers, (&AGENT, "an agent"), (&SERVER, "a server"), &tokens)).collect()
 }
 
-/// Variables that only the other kind of process reads. `tokens` are its variables that are not settings.
+/// Returns warnings for environment variables that only the other kind of process reads. `tokens` lists that process's
+/// variables that are not settings.
 fn misplaced_variables(
     layers: &Layers,
     (own, own_kind): (&Schema, &str),

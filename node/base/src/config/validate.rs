@@ -1,4 +1,5 @@
-//! The rules of each setting and those between settings. Every rule is looked at, so that all problems are told at once.
+//! Validates settings, individually and against each other. All rules are checked, so that every problem is reported at
+//! once.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -23,29 +24,30 @@ use super::{
 };
 use crate::data_directory::{has_detected_address, remembered_address, server_of};
 
-/// Shorter heartbeats than this cost more CPU than they win in failover.
+/// Minimum heartbeat interval. A shorter one costs more CPU than the faster failover is worth.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
-/// A follower that waits longer than this for a new leader is an outage.
+/// Upper limit for the election timeout. Waiting longer for a new leader would amount to an outage.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// Fewer entries than this and the server does nothing but snapshots.
+/// Minimum snapshot threshold. With a lower one, the server would take snapshots constantly.
 const SNAPSHOT_THRESHOLD_MIN: u64 = 100;
-/// More entries than this and a restart replays for minutes.
+/// Maximum snapshot threshold. With a higher one, a restart would spend minutes replaying the log.
 const SNAPSHOT_THRESHOLD_MAX: u64 = 10_000_000;
 
-/// A secondary writes at least every 30 s that it has heard the primary: half of this, so that one that is late is none that is missing.
+/// Minimum staleness limit. A secondary records contact with the primary at least every 30 s. This is twice that
+/// interval, so that a late record is not mistaken for lost contact.
 const STALENESS_MIN: Duration = Duration::from_secs(60);
-/// Every server of two datacenters, and room.
+/// Maximum number of configured server addresses. It fits all servers of two datacenters, with headroom.
 const SERVER_ADDRESSES_MAX: usize = 32;
-/// With fewer connections a handful of blocking queries shuts out everybody else.
+/// Minimum connection limit. With a lower one, a few blocking queries would lock out all other clients.
 const HTTP_CONNECTIONS_MIN: usize = 16;
-/// More than any system allows a process.
+/// Maximum connection limit. It exceeds what operating systems allow one process.
 const HTTP_CONNECTIONS_MAX: usize = 1_000_000;
-/// A value that is found by itself.
+/// The setting value that lets carrack choose the value automatically.
 pub const AUTO: &str = "auto";
-/// No bound on a span of time.
+/// The setting value that disables a duration limit.
 pub const UNLIMITED: &str = "unlimited";
 
-/// The configuration; `None` only if the reader has problems.
+/// Builds a server's configuration. Returns `None` only if a problem was recorded in the reader.
 pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let data_dir = data_dir(reader);
     let disk_reserve = disk_reserve(reader);
@@ -54,7 +56,8 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         Some(kept) if !reader.is_given("datacenter") => Some(kept.datacenter.clone()),
         _ => reader.read("datacenter", "use a short name such as dc1", |text| Name::parse("datacenter", text)),
     };
-    // A detected address that the machine has lost is also the recorded one.
+    // Do not fall back to the recorded address if it was auto-detected. It equals the detected address, which the
+    // machine may have lost.
     let is_recorded = kept.is_some() && !data_dir.as_deref().is_some_and(has_detected_address);
     let node_name = node_name(reader, kept.map(|kept| kept.name));
     let remembered = data_dir.as_deref().and_then(remembered_address);
@@ -93,57 +96,58 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
 }
 
 pub(super) fn data_dir(reader: &mut Reader) -> Option<PathBuf> {
-    let remedy = "name a directory, for example --data-dir /var/lib/carrack";
+    let remedy = "set it to a directory, for example --data-dir /var/lib/carrack";
     reader.require("data_dir", remedy, |text| {
         let path = PathBuf::from(text);
         match path {
             path if path.starts_with("~") => {
-                Err("a shell would have replaced `~`; here it is a directory of that name")
+                Err("`~` is only expanded by a shell, so this path would refer to a directory named `~`")
             }
-            path if path.exists() && !path.is_dir() => Err("it exists and is no directory"),
+            path if path.exists() && !path.is_dir() => Err("the path exists but is not a directory"),
             path => Ok(path),
         }
     })
 }
 
-/// `Some(None)`: by the size of the disk.
+/// Reads `disk_reserve`. Returns `Some(None)` for `auto`, which derives the reserve from the disk size.
 fn disk_reserve(reader: &mut Reader) -> Option<Option<u64>> {
-    let remedy = format!("write it like 512MiB or 2GiB, 0MiB for none, or {AUTO}");
+    let remedy = format!("use a size such as 512MiB or 2GiB, 0MiB for no reserve, or {AUTO}");
     reader.read("disk_reserve", &remedy, |text| match text {
         AUTO => Ok(None),
         text => size::parse(text).map(Some),
     })
 }
 
-/// `Some(None)`: as many as this program and the system allow.
+/// Reads `listen.http_connections`. Returns `Some(None)` for `auto`, the highest limit that carrack and the operating
+/// system allow.
 pub(super) fn http_connections(reader: &mut Reader) -> Option<Option<usize>> {
-    let remedy = format!("write a whole number from {HTTP_CONNECTIONS_MIN} to {HTTP_CONNECTIONS_MAX}, or {AUTO}");
+    let remedy = format!("use a whole number from {HTTP_CONNECTIONS_MIN} to {HTTP_CONNECTIONS_MAX}, or {AUTO}");
     reader.read("listen.http_connections", &remedy, |text| match text {
         AUTO => Ok(None),
         text => match text.parse::<usize>() {
             Ok(number) if (HTTP_CONNECTIONS_MIN..=HTTP_CONNECTIONS_MAX).contains(&number) => Ok(Some(number)),
-            _ => Err("it is none of these"),
+            _ => Err("it is not a valid connection limit"),
         },
     })
 }
 
-/// Names of this machine.
+/// Reads the additional host names of the HTTP listener.
 pub(super) fn http_names(reader: &mut Reader) -> Option<Vec<String>> {
     const NAME: &str = "listen.http_names";
     if reader.text(NAME).is_none() {
         return Some(Vec::new());
     }
-    reader.read(NAME, "write a host name without a port, such as consul.example.org", |text| {
+    reader.read(NAME, "use a host name without a port, such as consul.example.org", |text| {
         let names = text.split(SEPARATOR).map(str::trim).filter(|text| !text.is_empty());
         let names: Vec<String> = names.map(host_name).collect::<Result<_, _>>()?;
         match names.len() {
             0..=SERVER_ADDRESSES_MAX => Ok(names),
-            count => Err(format!("{count} names are given, the most is {SERVER_ADDRESSES_MAX}")),
+            count => Err(format!("{count} names are listed, but the limit is {SERVER_ADDRESSES_MAX}")),
         }
     })
 }
 
-/// How long an agent answers by what it knows; `Some(None)`: without bound.
+/// Reads how long an agent may serve cached data without reaching a server. Returns `Some(None)` for no limit.
 pub(super) fn agent_staleness_max(reader: &mut Reader) -> Option<Option<Duration>> {
     const NAME: &str = "staleness_max";
     if reader.text(NAME).is_none_or(|text| text == UNLIMITED) {
@@ -152,7 +156,7 @@ pub(super) fn agent_staleness_max(reader: &mut Reader) -> Option<Option<Duration
     reader.duration(NAME).map(Some)
 }
 
-/// As configured, as the data directory has it, or the host's.
+/// Returns the configured node name. Falls back to the name in the data directory, then to the host name.
 fn node_name(reader: &mut Reader, kept: Option<Name>) -> Option<Name> {
     let remedy = "give this server a name, for example --node-name a";
     if kept.is_some() && !reader.is_given("node_name") {
@@ -162,21 +166,21 @@ fn node_name(reader: &mut Reader, kept: Option<Name>) -> Option<Name> {
         return reader.read("node_name", remedy, |text| Name::parse("node name", text));
     }
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let name = Name::parse("the host's name", &host);
-    name.map_err(|error| reader.refuse("node_name", &format!("it is taken from the host, but {error}"), remedy)).ok()
+    let name = Name::parse("host name", &host);
+    name.map_err(|error| reader.refuse("node_name", &format!("the default is the host name, which is not a valid node name: {error}"), remedy)).ok()
 }
 
 fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
     const NAME: &str = "recovery_recipient";
-    let remedy = "make one with `age-keygen` and give its public key, which begins with age1";
+    let remedy = "generate a key with `age-keygen` and use its public key, which starts with age1";
     let recipient = reader.read(NAME, remedy, |text| text.parse::<age::x25519::Recipient>().map(|key| key.to_string()));
     let is_given = reader.text(NAME).is_some();
     let is_without = reader.switch("without_recovery")?;
     match (is_given, is_without) {
-        (true, true) => reader.refuse(NAME, "without_recovery = true contradicts it", "leave one of them out"),
+        (true, true) => reader.refuse(NAME, "it conflicts with without_recovery = true", "remove one of them"),
         (false, false) if purpose == Purpose::Bootstrap => {
-            let why = "the first server must know who can open the root key when every server is lost";
-            reader.refuse(NAME, why, &format!("{remedy}; or accept that loss with --without-recovery"));
+            let why = "bootstrap requires a recovery key, which can decrypt the root key if every server is lost";
+            reader.refuse(NAME, why, &format!("{remedy}; or pass --without-recovery to accept the risk of losing the root key"));
         }
         _ => {}
     }
@@ -198,14 +202,14 @@ fn bundle(reader: &mut Reader) -> Option<BundleSettings> {
 fn jwt(reader: &mut Reader) -> Option<JwtSettings> {
     const ISSUER: &str = "jwt.issuer";
     let is_given = reader.text(ISSUER).is_some();
-    let issuer = reader.read(ISSUER, "write it like https://id.example.org, without a query", |text| {
+    let issuer = reader.read(ISSUER, "use a URL such as https://id.example.org, without a query", |text| {
         let url = reqwest::Url::parse(text).map_err(|error| error.to_string())?;
         let is_whole = url.scheme() == "https" && url.query().is_none() && url.fragment().is_none();
-        if is_whole { Ok(text.trim_end_matches('/').to_owned()) } else { Err("it must begin with https://".to_owned()) }
+        if is_whole { Ok(text.trim_end_matches('/').to_owned()) } else { Err("the URL must begin with https:// and have no query or fragment".to_owned()) }
     });
-    let key_kind = reader.read("jwt.key_type", "use ec-p256, or rsa-2048 for verifiers that know RSA alone", |text| {
+    let key_kind = reader.read("jwt.key_type", "use ec-p256, or rsa-2048 for verifiers that only support RSA", |text| {
         let kind = text.parse::<KeyKind>().map_err(|error| error.to_string())?;
-        if signs_jwts(kind) { Ok(kind) } else { Err(format!("SPIFFE has no JWT-SVIDs that are signed by {kind}")) }
+        if signs_jwts(kind) { Ok(kind) } else { Err(format!("SPIFFE does not allow JWT-SVIDs signed by {kind} keys")) }
     });
     if is_given && issuer.is_none() {
         return None;
@@ -239,17 +243,18 @@ fn key_kind(reader: &mut Reader) -> Option<KeyKind> {
     reader.read("ca.private_key_type", remedy, |key_type| KeyKind::from_consul(key_type, bits))
 }
 
-/// Tells every bound that is broken: the domain's own check ends at its first, so each broken value is replaced and looked past.
+/// Records every violated limit of the CA configuration. `CaConfig::validate` stops at the first error, so each invalid
+/// value is replaced with a valid one before validating again.
 fn refuse_bad_ca(reader: &mut Reader, mut config: CaConfig) {
     while let Err(error) = config.validate() {
         let (name, remedy) = match error {
             BadCaConfig::LeafTooShort(_) | BadCaConfig::LeafTooLong(_) => {
                 config.leaf_ttl = LEAF_TTL_MIN;
-                ("ca.leaf_cert_ttl", "use 1h to 8760h")
+                ("ca.leaf_cert_ttl", "use a duration from 1h to 8760h")
             }
             BadCaConfig::IntermediateTooShort(_) | BadCaConfig::IntermediateBelowLeaves { .. } => {
                 config.intermediate_ttl = INTERMEDIATE_TTL_MIN.max(config.leaf_ttl * 3);
-                ("ca.intermediate_cert_ttl", "make it longer, or ca.leaf_cert_ttl shorter")
+                ("ca.intermediate_cert_ttl", "increase it, or decrease ca.leaf_cert_ttl")
             }
             BadCaConfig::RootBelowIntermediate { .. } | BadCaConfig::RootTooLong(_) => {
                 config.root_ttl = config.intermediate_ttl;
@@ -257,7 +262,7 @@ fn refuse_bad_ca(reader: &mut Reader, mut config: CaConfig) {
                     config.intermediate_ttl = ROOT_TTL_MAX;
                     config.root_ttl = ROOT_TTL_MAX;
                 }
-                ("ca.root_cert_ttl", "use a span between ca.intermediate_cert_ttl and 876000h")
+                ("ca.root_cert_ttl", "use a duration between ca.intermediate_cert_ttl and 876000h")
             }
             BadCaConfig::LimitTooHigh { .. } => {
                 config.csr_max_per_second = 0;
@@ -269,19 +274,19 @@ fn refuse_bad_ca(reader: &mut Reader, mut config: CaConfig) {
     }
 }
 
-/// Where other servers answer agents, in the order in which they were given.
+/// Reads the servers' gRPC addresses from `server_address`, in the order given.
 pub(super) fn server_addresses(reader: &mut Reader) -> Option<Vec<HostPort>> {
     const NAME: &str = "server_address";
     if reader.text(NAME).is_none() {
         return Some(Vec::new());
     }
-    let remedy = format!("write a host name or IP address, with a port where it is not {GRPC_PORT}");
+    let remedy = format!("use a host name or IP address, and add a port if it is not {GRPC_PORT}");
     let read = |text: &str| {
         let addresses = text.split(SEPARATOR).map(str::trim).filter(|text| !text.is_empty());
         let addresses: Vec<HostPort> = addresses.map(server_address).collect::<Result<_, _>>()?;
         match addresses.len() {
             0..=SERVER_ADDRESSES_MAX => Ok(addresses),
-            count => Err(format!("{count} addresses are given, the most is {SERVER_ADDRESSES_MAX}")),
+            count => Err(format!("{count} addresses are listed, but the limit is {SERVER_ADDRESSES_MAX}")),
         }
     };
     reader.read(NAME, &remedy, read)
@@ -295,35 +300,37 @@ fn server_address(text: &str) -> Result<HostPort, String> {
         Err(_) => host_name(text).map(|host| HostPort { host, port: GRPC_PORT }),
     };
     let address = address.map_err(|reason| format!("`{}`: {reason}", Given::new(text)))?;
-    if address.port == 0 { Err(format!("`{}`: port 0 is none", Given::new(text))) } else { Ok(address) }
+    if address.port == 0 { Err(format!("`{}`: port 0 is not a valid port", Given::new(text))) } else { Ok(address) }
 }
 
-/// How long a secondary goes by what it heard of the primary last; `Some(None)`: without bound.
+/// Reads how long a secondary may rely on data from its last contact with the primary. Returns `Some(None)` for no
+/// limit.
 fn staleness_max(reader: &mut Reader, name: &'static str) -> Option<Option<Duration>> {
     if reader.text(name).is_none_or(|text| text == UNLIMITED) {
         return Some(None);
     }
     let most = reader.duration(name)?;
     if most < STALENESS_MIN {
-        let why = "a secondary notes only now and then that the primary was heard";
+        let why = "it is too short, because a secondary records its contact with the primary only periodically";
         let remedy = format!("use at least {}, or {UNLIMITED}", duration::format(STALENESS_MIN));
         reader.refuse(name, why, &remedy);
     }
     Some(Some(most))
 }
 
-/// `None`: what ACLs do with what no rule names, or the reader has a problem with it.
+/// Reads `default_intention_policy`. Returns `None` if it is invalid, or if it is unset, in which case the ACL default
+/// policy applies.
 fn default_intention_policy(reader: &mut Reader) -> Option<Action> {
-    reader.read("default_intention_policy", "write allow or deny, or leave it out", |text| {
+    reader.read("default_intention_policy", "use allow or deny, or remove the setting", |text| {
         let action = [Action::Allow, Action::Deny].into_iter().find(|action| action.as_str() == text);
-        action.ok_or("there is no such policy")
+        action.ok_or("unknown policy")
     })
 }
 
 fn linkerd(reader: &mut Reader) -> Option<LinkerdSettings> {
-    let remedy = "write the name of a namespace in Kubernetes, such as linkerd";
+    let remedy = "use the name of a Kubernetes namespace, such as linkerd";
     let namespace = reader.read("linkerd.namespace", remedy, |text| match text.parse::<DnsName>() {
-        Ok(_) if text.contains('.') => Err("a namespace has no dots".to_owned()),
+        Ok(_) if text.contains('.') => Err("a Kubernetes namespace name cannot contain dots".to_owned()),
         Ok(name) => Ok(name.to_string()),
         Err(error) => Err(error.to_string()),
     });
@@ -331,12 +338,12 @@ fn linkerd(reader: &mut Reader) -> Option<LinkerdSettings> {
     Some(LinkerdSettings { namespace: namespace?, auth_method: auth_method? })
 }
 
-/// `Some(None)`: none is named.
+/// Reads the name of an auth method. Returns `Some(None)` if the setting is unset.
 fn auth_method(reader: &mut Reader, name: &'static str) -> Option<Option<Name>> {
     if reader.text(name).is_none() {
         return Some(None);
     }
-    let remedy = "name an auth method: `carrack acl auth-method list` has them";
+    let remedy = "use the name of an auth method, as shown by `carrack acl auth-method list`";
     reader.read(name, remedy, |text| Name::parse("auth method", text)).map(Some)
 }
 
@@ -350,15 +357,15 @@ fn raft(reader: &mut Reader) -> Option<RaftSettings> {
     let shown = duration::format;
     if heartbeat < HEARTBEAT_MIN {
         let remedy = format!("use at least {}", shown(HEARTBEAT_MIN));
-        reader.refuse("raft.heartbeat_interval", "so many heartbeats leave no CPU for issuing", &remedy);
+        reader.refuse("raft.heartbeat_interval", "heartbeats this frequent would leave no CPU time for issuing certificates", &remedy);
     }
     if least < heartbeat * 3 {
-        let why = format!("one lost heartbeat ({}) must not start an election", shown(heartbeat));
+        let why = format!("it must be at least three heartbeat intervals ({} each), so that one lost heartbeat does not trigger an election", shown(heartbeat));
         reader.refuse("raft.election_timeout_min", &why, &format!("use at least {}", shown(heartbeat * 3)));
     }
     if most <= least || most > ELECTION_TIMEOUT_MAX {
-        let why = format!("it must be longer than raft.election_timeout_min ({}), or elections tie", shown(least));
-        let remedy = format!("use for example {}, at most {}", shown(least * 2), shown(ELECTION_TIMEOUT_MAX));
+        let why = format!("it is out of range: it must be longer than raft.election_timeout_min ({}) to avoid split votes, and must not exceed the limit", shown(least));
+        let remedy = format!("use a value such as {}; the limit is {}", shown(least * 2), shown(ELECTION_TIMEOUT_MAX));
         reader.refuse("raft.election_timeout_max", &why, &remedy);
     }
     let (snapshot_threshold, trailing_logs) = (snapshot_threshold?, trailing_logs?);
@@ -371,13 +378,14 @@ fn raft(reader: &mut Reader) -> Option<RaftSettings> {
     })
 }
 
-/// A level as other programs call it, or a filter. A word that is neither would be a filter for the part of a program that is called so, and
-/// nothing would be logged.
+/// Normalizes a log level, including aliases that other programs use, or passes a filter through.
+///
+/// Returns `None` for any other word. `tracing` would treat that word as a target name, and nothing would be logged.
 pub fn level(text: &str) -> Option<String> {
     let word = text.trim().to_lowercase();
     let known = match &*word {
         "error" | "warn" | "info" | "debug" | "trace" | "off" => &word,
-        // The numbers are those of the library that filters.
+        // The numeric levels are those that `tracing` accepts.
         "err" | "fatal" | "critical" | "1" => "error",
         "warning" | "2" => "warn",
         "3" => "info",
@@ -391,16 +399,16 @@ pub fn level(text: &str) -> Option<String> {
 }
 
 pub(super) fn log(reader: &mut Reader) -> Option<LogSettings> {
-    let format = reader.read("log.format", "write auto, pretty or json", |text| match text {
+    let format = reader.read("log.format", "use auto, pretty or json", |text| match text {
         "auto" => Ok(LogFormat::Auto),
         "pretty" => Ok(LogFormat::Pretty),
         "json" => Ok(LogFormat::Json),
-        _ => Err("there is no such form"),
+        _ => Err("unknown log format"),
     });
-    let level = reader.read("log.level", "write error, warn, info, debug or trace", |text| {
-        let level = level(text).ok_or("there is no such level")?;
+    let level = reader.read("log.level", "use error, warn, info, debug or trace", |text| {
+        let level = level(text).ok_or("unknown log level")?;
         let parsed = tracing_subscriber::EnvFilter::builder().parse(&level);
-        parsed.map(|_| level).map_err(|_| "it is no filter of log lines")
+        parsed.map(|_| level).map_err(|_| "it is not a valid log filter")
     });
     Some(LogSettings { format: format?, level: level? })
 }

@@ -1,4 +1,5 @@
-//! The file that says whose data directory it is: TOML with a checksum, written once.
+//! The identity file, which records the server that owns a data directory. It is TOML with a checksum, and is written
+//! once.
 
 use carrack_authority::{
     id::{BadId, Digest, NodeId, StoreId},
@@ -8,54 +9,52 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-/// The version of the file that this build writes and reads.
+/// The file format version that this build reads and writes.
 const FORMAT: u32 = 1;
 
-/// Who a server is. It never changes: a server that loses it joins again as another one.
+/// A server's permanent identity. A server that loses it must rejoin as a new server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// The cluster that it belongs to.
+    /// The cluster ID.
     pub cluster: Uuid,
-    /// The datacenter of that cluster.
     pub datacenter: Name,
-    /// The name space of the identities that it issues.
+    /// The SPIFFE trust domain of the identities that the server issues.
     pub trust_domain: TrustDomain,
-    /// Its id in the cluster.
+    /// The server's Raft node ID.
     pub node: NodeId,
-    /// Its name, for people.
+    /// The server's human-readable name.
     pub name: Name,
-    /// The store that is recorded for its id.
+    /// The store ID that the cluster has recorded for this node ID.
     pub store: StoreId,
 }
 
-/// An identity file cannot be used.
+/// An error from reading or writing the identity file.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// It is not what this program writes.
-    #[error("it is damaged, or was edited by hand")]
+    /// The file is not valid TOML, or does not have the expected fields.
+    #[error("the file is damaged or was edited by hand")]
     Syntax(#[source] Box<toml::de::Error>),
-    /// It was written by another version.
-    #[error("it has format {found}, this version of carrack reads format {FORMAT}")]
+    /// The file has a format version that this build does not support.
+    #[error("the file has format version {found}, but this version of carrack only reads format version {FORMAT}")]
     Format {
-        /// The format of the file.
         found: u32,
     },
-    /// Its checksum does not fit.
-    #[error("its checksum is {found}, but its content has {computed}: it is damaged, or was edited by hand")]
+    /// The checksum does not match the content.
+    #[error("checksum mismatch (stored {found}, computed {computed}): the file is damaged or was edited by hand")]
     Checksum {
         /// The checksum in the file.
         found: String,
-        /// The checksum of its content.
+        /// The checksum computed from the content.
         computed: Digest,
     },
-    /// A name in it is no name.
-    #[error("a name in it is no name")]
+    /// The datacenter name, server name or trust domain is invalid.
+    #[error("the file contains an invalid name")]
     Name(#[from] SpiffeError),
-    /// The store id in it is none.
-    #[error("the store id in it is none")]
+    /// The store ID is invalid.
+    #[error("the file contains an invalid store ID")]
     Store(#[from] BadId),
-    /// It cannot be written as TOML.
-    #[error("it cannot be written as TOML")]
+    /// The identity cannot be serialized as TOML.
+    #[error("the identity cannot be serialized as TOML")]
     Unwritable(#[source] toml::ser::Error),
 }
 
@@ -73,7 +72,8 @@ struct File {
 }
 
 impl File {
-    /// Over every field but itself, each on its own line, so that no two contents look alike.
+    /// Returns the SHA-256 hash of all fields except `sha256`. Each field is on its own line, so that the encoding is
+    /// unambiguous.
     fn checksum(&self) -> Digest {
         let Self { format, cluster_id, datacenter, trust_domain, node_id, node_name, store_id, sha256: _ } = self;
         let lines = format!(
@@ -84,7 +84,7 @@ impl File {
 }
 
 impl NodeIdentity {
-    /// The content of the file.
+    /// Serializes the identity as the file's content.
     pub(super) fn to_text(&self) -> Result<String, IdentityError> {
         let mut file = File {
             format: FORMAT,
@@ -103,7 +103,7 @@ impl NodeIdentity {
         ))
     }
 
-    /// Reads what `to_text` wrote.
+    /// Parses and verifies the content that `to_text` produced.
     pub(super) fn from_text(text: &str) -> Result<Self, IdentityError> {
         let file: File = toml::from_str(text).map_err(|error| IdentityError::Syntax(Box::new(error)))?;
         if file.format != FORMAT {

@@ -1,4 +1,5 @@
-//! Where the bytes of a data directory lie: the port, and its adapter, a locked directory of the local file system.
+//! The storage backend of a data directory: a trait, and its implementation as a locked directory on the local file
+//! system.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
@@ -20,58 +21,58 @@ use crate::{
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
-/// The permission bits of group and others.
+/// The permission bits for group and others.
 const OTHERS: u32 = 0o077;
 const LOCK: &str = "lock";
 /// A killed process holds the lock until the kernel has cleaned it up. These retries add up to five seconds.
 const LOCK_RETRIES_MAX: u32 = 100;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Where one server keeps everything. Real servers have a directory, the simulator's have disks.
+/// The storage backend of one server. Real servers use a local directory, and simulated servers use simulated disks.
 pub trait Place: Send + Sync {
-    /// The small files: who the server is, and the roots of its CA.
+    /// Returns the storage for small files, such as the server's identity and the server CA's roots.
     fn files(&self) -> Arc<dyn Files>;
 
-    /// The keys.
+    /// Opens the key store.
     fn keys(&self) -> Result<Arc<dyn KeyStore>, KeyStoreError>;
 
-    /// Opens the log.
+    /// Returns a function that opens the Raft log's storage engine.
     fn log(&self) -> OpenEngine;
 
-    /// The snapshots, with the high-water file.
+    /// Opens the snapshot directory, which also holds the high-water file.
     fn snapshots(&self) -> io::Result<Arc<dyn Files>>;
 
-    /// Whether anything is in a part of it.
+    /// Returns `true` if the subdirectory `part` exists and is not empty.
     fn is_filled(&self, part: &str) -> io::Result<bool>;
 
-    /// How much space there is; `None`: as much as is needed.
+    /// Returns the free and total disk space, or `None` if the storage has no size limit.
     fn space(&self) -> io::Result<Option<Space>> {
         Ok(None)
     }
 }
 
-/// The space of a file system, in bytes.
+/// The free and total space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// What this process may still write.
+    /// Bytes available to this process.
     pub free: u64,
-    /// All of it.
+    /// Total size of the file system.
     pub total: u64,
 }
 
-/// Opens the place of a server.
+/// A function that opens the storage backend for a data directory path.
 pub type OpenPlace = Arc<dyn Fn(&Path) -> Result<Arc<dyn Place>, DataDirectoryError> + Send + Sync>;
 
-/// A directory of the local file system, for its owner alone. The lock is held until it is dropped.
+/// A directory on the local file system that only its owner can access. It stays locked until this value is dropped.
 pub struct LocalDirectory {
     root: PathBuf,
     files: Directory,
-    /// Held for its lock alone.
+    /// The lock file, which is kept open to hold the lock.
     _lock: File,
 }
 
 impl LocalDirectory {
-    /// Opens the directory, makes it if there is none, and locks it against every other process.
+    /// Opens the directory, creating it if needed, and locks it against other processes.
     pub fn open(root: &Path) -> Result<Self, DataDirectoryError> {
         let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(root);
         made.map_err(|source| io_error("make", root, source))?;
@@ -111,18 +112,19 @@ impl Place for LocalDirectory {
     fn space(&self) -> io::Result<Option<Space>> {
         let StatVfs { f_bavail, f_blocks, f_frsize, .. } = statvfs(&self.root)?;
         let (free, total) = (f_bavail.saturating_mul(f_frsize), f_blocks.saturating_mul(f_frsize));
-        // Some file systems have no size: a tmpfs without a limit, and some of a network.
+        // Some file systems report no size, such as a tmpfs without a limit and some network file systems.
         Ok(Some(Space { free, total }).filter(|space| space.total > 0))
     }
 }
 
 fn refuse_exposed(path: &Path) -> Result<(), DataDirectoryError> {
-    let facts = fs::metadata(path).map_err(|source| io_error("look at", path, source))?;
+    let facts = fs::metadata(path).map_err(|source| io_error("read the permissions of", path, source))?;
     let mode = facts.permissions().mode() & 0o7777;
     if mode & OTHERS == 0 { Ok(()) } else { Err(DataDirectoryError::Exposed { path: path.into(), mode }) }
 }
 
-/// Takes the lock and writes this process's id into it, for the message that another process prints.
+/// Acquires the directory's lock. Writes this process's ID to the lock file, so that another process can name it in its
+/// error.
 fn lock(root: &Path) -> Result<File, DataDirectoryError> {
     let path = root.join(LOCK);
     let mut options = OpenOptions::new();
@@ -137,9 +139,9 @@ fn lock(root: &Path) -> Result<File, DataDirectoryError> {
         Err(TryLockError::Error(source)) => return Err(io_error("lock", &path, source)),
     }
     file.set_len(0).map_err(|source| io_error("empty", &path, source))?;
-    // The lock holds without it: a full disk is told by what must be written.
+    // The lock works without the process ID. If the disk is full, a later essential write reports that.
     if let Err(error) = io::Write::write_all(&mut &file, std::process::id().to_string().as_bytes()) {
-        log::warn!(path = %path.display(), %error, "the lock does not say which process holds it");
+        log::warn!(path = %path.display(), %error, "cannot write the process ID to the data directory's lock file");
     }
     Ok(file)
 }

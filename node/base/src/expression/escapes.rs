@@ -1,7 +1,7 @@
 //! Backslash escapes in double-quoted strings.
 
-/// Decodes Go's string escapes. Any other escape is an error, unless `keeps_unknown` is set: then it keeps its backslash, so that `\d` reaches
-/// the regular expression.
+/// Decodes Go's string escapes. An unknown escape is an error unless `keeps_unknown` is set. In that case it keeps its
+/// backslash, so that `\d` reaches the regular expression.
 pub(super) fn decode(raw: &str, keeps_unknown: bool) -> Result<String, String> {
     let (mut bytes, mut rest) = (Vec::with_capacity(raw.len()), raw);
     while let Some((before, after)) = rest.split_once('\\') {
@@ -55,7 +55,7 @@ fn decode_one(text: &str, bytes: &mut Vec<u8>) -> Option<usize> {
     Some(length)
 }
 
-/// The reading of feature level 2, which dropped the backslash of every escape.
+/// Decodes a string as feature level 2 did, by dropping the backslash of every escape.
 pub(super) fn drop_backslashes(raw: &str) -> String {
     drop_backslashes_before(raw, |_| true)
 }
