@@ -65,7 +65,7 @@ impl Hsm {
             if !opened.mechanisms.contains(&mechanism.mechanism_type()) {
                 let mechanisms = mechanism.mechanism_type().to_string();
                 return Err(
-                    HsmError::NoMechanism { token: opened.token.clone(), work: "make", kind, mechanisms }.into()
+                    HsmError::NoMechanism { token: opened.token.clone(), work: "generate", kind, mechanisms }.into()
                 );
             }
             let session = self.login.writing(opened.slot)?;

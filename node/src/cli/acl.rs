@@ -321,7 +321,7 @@ fn print_token(token: AclToken, spelling: Spelling, output: &mut Output<'_>) -> 
         Fact::list("Roles", link_names(token.roles.as_deref())),
         Fact::list("Services", services(token.service_identities.as_deref(), token.namespace.as_deref(), spelling)),
         Fact::list("Nodes", nodes(token.node_identities.as_deref())),
-        Fact::new("Made", Some(token.create_time).filter(|time| !time.is_empty())),
+        Fact::new("Created", Some(token.create_time).filter(|time| !time.is_empty())),
         Fact::new("Valid until", token.expiration_time),
     ])
 }

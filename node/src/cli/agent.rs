@@ -199,8 +199,8 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
         ("Agent", Some(cache.node_name)),
         ("Datacenter", Some(cache.datacenter)),
         ("Server", cache.server),
-        ("Heard", cache.silent_seconds.map(|seconds| format!("{} ago", readable(Duration::from_secs(seconds))))),
-        ("Trouble", cache.trouble),
+        ("Last contact", cache.silent_seconds.map(|seconds| format!("{} ago", readable(Duration::from_secs(seconds))))),
+        ("Error", cache.trouble),
         ("Not serving", cache.not_serving),
         (
             "Max cache staleness",

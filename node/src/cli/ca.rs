@@ -242,7 +242,7 @@ async fn roots(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
         let key = format!("{} {}", root.private_key_type, root.private_key_bits);
         [root.id, yes_or_no(root.active), key, root.not_before, root.not_after, bridges.to_string()]
     });
-    output.table(["Id", "Active", "Key", "Valid from", "Valid until", "Bridges"], rows)
+    output.table(["ID", "Active", "Key", "Valid from", "Valid until", "Cross-signed"], rows)
 }
 
 async fn halt(halted: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -305,7 +305,7 @@ async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
     }
     let all: Vec<RevokedIssuer> = client.typed(ISSUER_REVOCATIONS, &answer)?;
     let rows = all.into_iter().map(|it| [it.issuer, it.root, it.revoked_at, it.until, it.reason]);
-    output.table(["Issuer", "Root", "Revoked at", "Ends", "Reason"], rows)
+    output.table(["Issuer", "Root", "Revoked at", "Expires", "Reason"], rows)
 }
 
 fn print(certificates: &[Certificate], output: &mut Output<'_>) -> Result<(), CliError> {

@@ -135,7 +135,7 @@ fn print_datacenters<'a>(
             ),
         ]
     });
-    let headings = ["Datacenter", "Role", "WAN addresses", "Known since", "Issuers signed", "Until", "Last contact"];
+    let headings = ["Datacenter", "Role", "WAN addresses", "Known since", "Issuers signed", "Issuers expire", "Last contact"];
     output.table(headings, rows)
 }
 
@@ -205,7 +205,7 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
             or_dash(stream.trouble.as_ref().map(ToString::to_string)),
         ]
     });
-    let headings = ["Replicated table", "Open", "Revision", "Lag", "Heard", "Trouble"];
+    let headings = ["Replicated table", "Open", "Revision", "Lag", "Last contact", "Error"];
     output.table(headings, rows)?;
     if let Some(leader) = &secondary.leader {
         let leader = visible(leader);

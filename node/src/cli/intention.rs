@@ -323,5 +323,5 @@ async fn print(intentions: Vec<Intention>, client: &Client, output: &mut Output<
         let destination = spelling.format_in(&row.destination_namespace, &row.destination_name);
         [source, destination, says, precedence, or_dash(Some(row.description))]
     });
-    output.table(["Source", "Destination", "Says", "Precedence", "Description"], rows)
+    output.table(["Source", "Destination", "Action", "Precedence", "Description"], rows)
 }

@@ -70,6 +70,6 @@ pub fn print(members: &[MemberEntry], output: &mut Output<'_>) -> Result<(), Cli
         ]
     });
     let headings =
-        ["Node", "Id", "Raft address", "Role", "Voter", "Reachable", "Lag", "Certificate expires", "Join token"];
+        ["Node", "ID", "Raft address", "Role", "Voter", "Reachable", "Lag", "Certificate expires", "Join token"];
     output.table(headings, rows)
 }

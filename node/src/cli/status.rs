@@ -132,7 +132,7 @@ fn print_ca(ca: &CaSummary, output: &mut Output<'_>) -> Result<(), CliError> {
         let end = or_dash(Some(issuer.not_after.clone()));
         ["issuer".into(), issuer.id.clone(), issuer.phase.clone(), issuer.node_name.clone(), end]
     });
-    output.table(["CA", "Id", "Phase", "Server", "Valid until"], roots.chain(issuers))?;
+    output.table(["CA", "ID", "Phase", "Server", "Valid until"], roots.chain(issuers))?;
     match &ca.last_error {
         Some(error) if !error.is_empty() => {
             output.line("")?;

@@ -82,7 +82,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     }
     let tokens: Vec<UnusedToken> = client.typed(UNUSED_ROUTE, &answer)?;
     let rows = tokens.into_iter().map(|token| [token.id, token.kind, token.name, token.expires_at]);
-    output.table(["ID", "Kind", "For", "Valid until"], rows)
+    output.table(["ID", "Kind", "Name", "Valid until"], rows)
 }
 
 async fn delete(id: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {

@@ -242,7 +242,7 @@ impl RuleCommand {
                     let gives = format!("{} {}", rule.bind_type, rule.bind_name);
                     [rule.id, rule.auth_method, or_dash(Some(rule.selector)), gives, rule.description]
                 });
-                output.table(["ID", "Auth method", "Selector", "Gives", "Description"], rows)
+                output.table(["ID", "Auth method", "Selector", "Binds", "Description"], rows)
             }
             Self::Delete { id } => {
                 let route = rule_route(id);
@@ -264,7 +264,7 @@ fn print_rule(answer: &Value, client: &Client, output: &mut Output<'_>) -> Resul
         ("ID", Some(rule.id)),
         ("Auth method", Some(rule.auth_method)),
         ("Selector", Some(rule.selector).filter(|text| !text.is_empty())),
-        ("Gives", Some(format!("{} {}", rule.bind_type, rule.bind_name))),
+        ("Binds", Some(format!("{} {}", rule.bind_type, rule.bind_name))),
         ("Description", Some(rule.description).filter(|text| !text.is_empty())),
         ("Warning", rule.warning),
     ])
@@ -282,8 +282,8 @@ async fn test(asked: &TestArgs, client: &Client, output: &mut Output<'_>) -> Res
         let fields = fields.as_object().into_iter().flatten();
         lines.extend(fields.map(|(name, value)| format!("{kind}.{name} = {value}")));
     }
-    output.facts([Fact::list("Proven", lines), Fact::new("Note", tested.note)])?;
+    output.facts([Fact::list("Attributes", lines), Fact::new("Note", tested.note)])?;
     output.line("")?;
     let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.gives), or_dash(rule.why_not)]);
-    output.table(["Rule", "Gives", "Reason not applied"], rows)
+    output.table(["Rule", "Binds", "Reason not applied"], rows)
 }

@@ -136,7 +136,7 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
             standing.into(),
         ]
     });
-    output.table(["Serial", "Identity", "By", "Held by", "Root", "Valid until", "Standing"], rows)?;
+    output.table(["Serial", "Identity", "Authorized by", "Held by", "Root", "Valid until", "Status"], rows)?;
     match found.is_cut {
         true => output.line("\nThe list is truncated. Filter it with --service, --token, --issuer or --root."),
         false => Ok(()),
@@ -275,5 +275,5 @@ pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<
     }
     let revoked: Vec<Revoked> = client.typed(REVOCATIONS, &answer)?;
     let rows = revoked.into_iter().map(|it| [it.serial_number, it.revoked_at, it.until, it.reason]);
-    output.table(["Serial", "Revoked", "Ends", "Reason"], rows)
+    output.table(["Serial", "Revoked", "Expires", "Reason"], rows)
 }

@@ -29,7 +29,7 @@ impl FileKeyStore {
     /// Opens the key directory, creating it if necessary. Removes temporary files left by a crash.
     pub fn open(directory: &Path) -> Result<Self, KeyStoreError> {
         let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
-        made.map_err(|source| io_error("make", directory, source))?;
+        made.map_err(|source| io_error("create", directory, source))?;
         let facts = fs::metadata(directory).map_err(|source| io_error("stat", directory, source))?;
         refuse_exposed(directory, &facts.permissions(), DIRECTORY_MODE)?;
         let store = Self { directory: directory.into() };
