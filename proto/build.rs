@@ -1,4 +1,4 @@
-//! Compiles every file of `proto/` without a protoc on the machine.
+//! Compiles every file in `proto/` without requiring `protoc` to be installed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
@@ -10,7 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     files.sort();
-    // Of agents' streams a server has thousands.
+    // A server has thousands of agent streams, so they use a codec with minimal buffers.
     let (of_agents, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|path| path.ends_with("agent.proto"));
     let compile = |files: &[_]| protox::compile(files, ["proto"]);
     tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(compile(&others)?)?;

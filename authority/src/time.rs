@@ -1,66 +1,67 @@
-//! Points in time as the replicated state knows them: milliseconds since the Unix epoch, from a leader's stamp, never from a clock.
+//! Timestamps in the replicated state, and duration formatting. A timestamp is in milliseconds since the Unix epoch. It
+//! comes from the leader's stamp on a log entry, never from a local clock.
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// A point in time: milliseconds since 1970-01-01T00:00:00Z.
+/// A point in time, in milliseconds since 1970-01-01T00:00:00Z.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The Unix epoch, before any stamp.
+    /// The Unix epoch, which precedes every log entry's timestamp.
     pub const EPOCH: Self = Self(0);
 
-    /// The point `seconds` after the epoch.
+    /// Returns the timestamp `seconds` after the epoch.
     pub const fn from_seconds(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1000))
     }
 
-    /// Whole seconds since the epoch, rounded down: the resolution of X.509 dates.
+    /// Returns whole seconds since the epoch, rounded down. X.509 dates have this resolution.
     pub const fn seconds(self) -> u64 {
         self.0 / 1000
     }
 
-    /// This point without its milliseconds.
+    /// Rounds down to a whole second.
     pub const fn floor_to_second(self) -> Self {
         Self(self.0 - self.0 % 1000)
     }
 
-    /// The time from `earlier` to this point; zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// This point moved later, saturating.
+    /// Adds a duration, saturating on overflow.
     pub fn plus(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(millis(duration)))
     }
 
-    /// This point moved earlier, saturating at the epoch.
+    /// Subtracts a duration, saturating at the epoch.
     pub fn minus(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(millis(duration)))
     }
 
-    /// The calendar date and time in UTC, or `None` past the year 9999.
+    /// Converts to a UTC date and time. Returns `None` after the year 9999.
     pub fn to_date_time(self) -> Option<time::OffsetDateTime> {
         let nanoseconds = i128::from(self.0).checked_mul(1_000_000)?;
         time::OffsetDateTime::from_unix_timestamp_nanos(nanoseconds).ok()
     }
 
-    /// The point of a calendar date; dates before the epoch become the epoch.
+    /// Converts from a date and time. Dates before the epoch become the epoch.
     pub fn from_date_time(date: time::OffsetDateTime) -> Self {
         Self(u64::try_from(date.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
     }
 }
 
-/// RFC 3339 in UTC, as Consul prints its times.
+/// Formats as RFC 3339 in UTC, like Consul.
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use time::format_description::well_known::Rfc3339;
         match self.to_date_time().and_then(|date| date.format(&Rfc3339).ok()) {
             Some(text) => f.write_str(&text),
-            None => write!(f, "{} ms after 1970", self.0),
+            None => write!(f, "{} ms after the Unix epoch", self.0),
         }
     }
 }
@@ -69,7 +70,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A span as people write it and Consul's settings have it: `72h`, `1h30m`, `5m`; parts of a second are dropped.
+/// Formats a duration as in Consul's settings: `72h`, `1h30m`, `5m`. Fractions of a second are dropped.
 pub fn span(span: Duration) -> String {
     let seconds = span.as_secs();
     let parts = [(seconds / 3600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
@@ -78,7 +79,7 @@ pub fn span(span: Duration) -> String {
     if written.is_empty() { "0s".into() } else { written }
 }
 
-/// A duration for messages, truncated to its two largest units: `150ms`, `1m30s`, `2h`, `800d 2h`.
+/// Formats a duration for messages, truncated to its two largest units: `150ms`, `1m30s`, `2h`, `800d 2h`.
 pub fn readable(duration: Duration) -> String {
     const HOUR: u64 = 3600;
     const DAY: u64 = 24 * HOUR;

@@ -1,4 +1,5 @@
-//! Who talks to whom: what agents and proxies have decided about connections and requests, in sums.
+//! Observed service-to-service traffic: counts of the connections and requests that agents and proxies have allowed or
+//! denied, for each source-destination pair.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,35 +11,36 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most pairs that are remembered: beyond it the one goes that was seen longest ago.
+/// Maximum number of source-destination pairs. Beyond it, the least recently seen pair is evicted.
 pub const FLOWS_MAX: usize = 10_000;
-/// How long a pair is remembered that nobody sees any more: longer than a month-end job rests.
+/// How long an idle pair is retained. This exceeds the interval between two runs of a monthly job.
 pub const FLOW_KEPT_FOR: Duration = Duration::from_secs(40 * 86_400);
-/// The most pairs of one report.
+/// Maximum number of source-destination pairs in one report.
 pub const FLOWS_AT_ONCE_MAX: usize = 512;
-/// The longest text that says what has decided; the rest is cut off.
+/// Maximum length of the description of the rule or policy behind a decision. Longer ones are truncated.
 pub const DECIDER_BYTES_MAX: usize = 256;
 
-/// What was seen of one client and one service since the last report.
+/// The traffic observed from one client to one service since the last report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// The client.
+    /// The client's identity.
     pub source: SpiffeId,
-    /// The service that it wanted.
+    /// The service that the client tried to reach.
     #[serde(deserialize_with = "service_name")]
     pub destination: Name,
-    /// How often it was let through.
+    /// The number of allowed connections or requests.
     pub allowed: u64,
-    /// How often it was not.
+    /// The number of denied connections or requests.
     pub denied: u64,
-    /// What the last decision was.
+    /// Whether the latest connection or request was allowed.
     pub is_allowed: bool,
-    /// What has decided it.
+    /// A description of the rule or policy behind the latest decision.
     pub decider: String,
 }
 
 impl Seen {
-    /// The namespaces of the destination and, if it is a service of the trust domain `ours`, of the source.
+    /// Returns the destination's namespace, and also the source's if the source is a service in the trust domain
+    /// `ours`.
     pub fn namespaces<'a>(&'a self, ours: &TrustDomain) -> impl Iterator<Item = &'a str> + use<'a> {
         let source = match &self.source.path {
             SpiffePath::Service { service, .. } => Some(service).filter(|_| self.source.trust_domain == *ours),
@@ -48,20 +50,20 @@ impl Seen {
     }
 }
 
-/// What is known of one client and one service.
+/// The accumulated traffic from one client to one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
-    /// The sums, and the last decision.
+    /// The total counts and the latest decision.
     pub seen: Seen,
-    /// When it was seen first.
+    /// When the pair was first reported.
     pub first_at: Timestamp,
-    /// When it was seen last.
+    /// When the pair was last reported.
     pub last_at: Timestamp,
 }
 
 type Pair = (Name, String);
 
-/// All pairs. Cloning is cheap: the maps are persistent.
+/// The table of all observed flows. Cloning is cheap because the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct Flows {
     by_pair: OrdMap<Pair, Arc<Flow>>,
@@ -73,22 +75,21 @@ fn pair(seen: &Seen) -> Pair {
 }
 
 impl Flows {
-    /// Every pair, by destination and source.
+    /// Returns all flows, ordered by destination and then source.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Flow>> {
         self.by_pair.values()
     }
 
-    /// That of one client and one service.
+    /// Returns the flow from `source` to `destination`.
     pub fn of(&self, destination: &Name, source: &SpiffeId) -> Option<&Arc<Flow>> {
         self.by_pair.get(&(destination.clone(), source.to_string()))
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.by_pair.len()
     }
 
-    /// Puts one in its place; the former one.
+    /// Inserts a flow and returns the one that it replaced.
     pub(crate) fn put(&mut self, flow: Flow) -> Option<Arc<Flow>> {
         let pair = pair(&flow.seen);
         let former = self.by_pair.get(&pair).cloned();
@@ -100,7 +101,7 @@ impl Flows {
         former
     }
 
-    /// Adds what was seen.
+    /// Adds an observation to its pair's totals, and evicts the oldest pairs if the table is over its limit.
     pub(crate) fn add(&mut self, seen: &Seen, now: Timestamp) {
         let mut flow = match self.by_pair.get(&pair(seen)) {
             Some(former) => Flow { last_at: now.max(former.last_at), ..Flow::clone(former) },
@@ -114,7 +115,7 @@ impl Flows {
         while self.by_pair.len() > FLOWS_MAX && self.forget_oldest(None) {}
     }
 
-    /// Forgets those that nobody has seen since; whether there were any.
+    /// Removes the flows that were last seen before `before`. Returns whether there were any.
     pub(crate) fn expire(&mut self, before: Timestamp) -> bool {
         let mut is_any = false;
         while self.forget_oldest(Some(before)) {
@@ -123,7 +124,7 @@ impl Flows {
         is_any
     }
 
-    /// Removes the pairs with an end in this namespace. Returns whether there were any.
+    /// Removes the flows whose source or destination is in this namespace. Returns whether there were any.
     pub(crate) fn remove_namespace(&mut self, namespace: &str, ours: &TrustDomain) -> bool {
         let found = self.all().filter(|flow| flow.seen.namespaces(ours).any(|name| name == namespace));
         let found: Vec<(Timestamp, Pair)> = found.map(|flow| (flow.last_at, pair(&flow.seen))).collect();

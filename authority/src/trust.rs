@@ -1,4 +1,5 @@
-//! What verifiers know beside the roots: the keys by which servers sign JWT-SVIDs, and the bundles of other trust domains.
+//! Trust material other than X.509 roots: the public keys with which servers sign JWT-SVIDs, and the bundles of
+//! federated trust domains.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,26 +14,29 @@ use crate::{
     time::Timestamp,
 };
 
-/// How long a key signs. The next one is published half of this before: whoever caches keys has it by then.
+/// How long a JWT key is used for signing. Its successor is published halfway through this period, so that verifiers
+/// that cache keys have it in time.
 pub const KEY_SIGNS_FOR: Duration = Duration::from_secs(7 * 86_400);
-/// The longest life of a JWT-SVID.
+/// Maximum TTL of a JWT-SVID.
 pub const JWT_SVID_TTL_MAX: Duration = Duration::from_secs(3600);
-/// How long a key stays published after it has signed for the last time: what it has signed lives on, by clocks that differ.
+/// How long a JWT key stays published after it stops signing. This covers the TTL of its last JWT-SVIDs plus clock
+/// skew.
 pub const KEY_PUBLISHED_AFTER: Duration = Duration::from_secs(2 * 3600);
-/// The most keys of one server: the one that signs, the next one, and two that it has lost.
+/// Maximum number of JWT keys per server: the current key, the next one, and two that the server has lost.
 pub const KEYS_PER_SERVER_MAX: usize = 4;
-/// The largest public key that is recorded: one of RSA 4096 has less than 600 bytes.
+/// Maximum size of a stored public key. An RSA-4096 key takes less than 600 bytes.
 pub const PUBLIC_KEY_BYTES_MAX: usize = 1024;
-/// The most other trust domains.
+/// Maximum number of federated trust domains.
 pub const BUNDLES_MAX: usize = 64;
-/// The largest bundle of another trust domain: some twenty certificates.
+/// Maximum size of one federated bundle, enough for about twenty certificates.
 pub const BUNDLE_BYTES_MAX: usize = 32 * 1024;
-/// The largest bundles of all other trust domains together: every agent holds them.
+/// Maximum total size of all federated bundles. Every agent holds all of them.
 pub const ALL_BUNDLES_BYTES_MAX: usize = 256 * 1024;
-/// The longest address of a bundle.
+/// Maximum length of a bundle endpoint URL.
 pub const URL_BYTES_MAX: usize = 1024;
 
-/// Where only a key of fixed size fits, in histories and cursors: half of SHA-256 over a domain tag and what names the record.
+/// Derives the fixed-size record key that replication histories and cursors need: the first half of the SHA-256 of a
+/// domain separation tag and the record's name.
 fn key_of(tag: &[u8], name: &[u8]) -> Uuid {
     let digest: [u8; 32] = Sha256::new().chain_update(tag).chain_update(name).finalize().into();
     let mut half = [0; 16];
@@ -40,107 +44,107 @@ fn key_of(tag: &[u8], name: &[u8]) -> Uuid {
     Uuid::from_bytes(half)
 }
 
-/// The public half of a key by which one server signs JWT-SVIDs. The other half never leaves that server.
+/// The public key with which one server signs JWT-SVIDs. The private key never leaves that server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JwtKey {
-    /// The datacenter of its server.
+    /// The datacenter of the server that owns the key.
     pub datacenter: Name,
-    /// The server, within its datacenter.
+    /// The server's node ID within its datacenter.
     pub node: NodeId,
-    /// The key.
     pub public_key: PublicKey,
-    /// Until when it signs: set by apply.
+    /// When the key stops signing. Set by `State::apply`.
     pub signs_until: Timestamp,
-    /// Until when it is published: set by apply.
+    /// When the key stops being published. Set by `State::apply`.
     pub not_after: Timestamp,
-    /// The datacenters that may not publish it yet: it signs nothing while there is one. Set by apply.
+    /// The datacenters that have not yet confirmed that they publish the key. The key cannot sign until this is empty.
+    /// Set by `State::apply`.
     pub unconfirmed: BTreeSet<Name>,
-    /// The entry that made the record.
+    /// The revision that created the record.
     pub created: Revision,
-    /// The entry that changed it last.
+    /// The revision of the last change.
     pub modified: Revision,
 }
 
 impl JwtKey {
-    /// The record before apply has set what it sets.
+    /// Creates a record with placeholders in the fields that `State::apply` sets.
     pub const fn new(datacenter: Name, node: NodeId, public_key: PublicKey) -> Self {
         let (signs_until, not_after) = (Timestamp::EPOCH, Timestamp::EPOCH);
         let (created, modified) = (Revision(0), Revision(0));
         Self { datacenter, node, public_key, signs_until, not_after, unconfirmed: BTreeSet::new(), created, modified }
     }
 
-    /// The key of the record of a public key.
+    /// Returns the record key for a public key ID.
     pub fn key_of(id: &KeyId) -> Uuid {
         key_of(b"carrack jwt key v1\0", &id.0)
     }
 
-    /// Whether it may sign: every datacenter publishes it.
+    /// Returns whether the key may sign: every datacenter publishes it, and its signing period is not over.
     pub fn signs(&self, now: Timestamp) -> bool {
         self.unconfirmed.is_empty() && now < self.signs_until
     }
 }
 
-/// Whether JWT-SVIDs can be signed by keys of this kind: SPIFFE leaves Ed25519 out.
+/// Returns whether this key type can sign JWT-SVIDs. The SPIFFE specification does not allow Ed25519.
 pub fn signs_jwts(kind: KeyKind) -> bool {
     kind != KeyKind::Ed25519
 }
 
-/// How the server behind a bundle's address is known.
+/// The way in which a SPIFFE bundle endpoint is authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BundleProfile {
-    /// `https_web`: by a certificate that the operating system trusts.
+    /// `https_web`: the endpoint presents a certificate that the operating system trusts.
     Web,
-    /// `https_spiffe`: by this SPIFFE id, which may have a path of another system's, under the bundle that is here already.
+    /// `https_spiffe`: the endpoint presents an SVID with this SPIFFE ID, which is verified against the stored bundle.
+    /// The ID's path may follow another system's conventions.
     Spiffe(String),
 }
 
-/// Where a bundle is asked for again and again.
+/// A SPIFFE bundle endpoint that is polled for a federated bundle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleEndpoint {
-    /// Its address.
     pub url: String,
-    /// How its server is known.
+    /// The way in which the endpoint is authenticated.
     pub profile: BundleProfile,
 }
 
-/// The bundle of another trust domain. It vouches for that one alone.
+/// The bundle of a federated trust domain. It is trusted only for identities in that trust domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FederatedBundle {
-    /// The other trust domain.
     pub trust_domain: TrustDomain,
-    /// The bundle in SPIFFE's form; empty: it has not come yet.
+    /// The bundle in the SPIFFE bundle format. Empty until it is first received.
     pub document: String,
-    /// Where it is asked for; `None`: operators bring it.
+    /// The endpoint that is polled for the bundle, or `None` if operators supply the bundle manually.
     pub endpoint: Option<BundleEndpoint>,
-    /// When it came: set by apply.
+    /// When the current document was received. Set by `State::apply`.
     pub came_at: Timestamp,
-    /// The entry that made the record.
+    /// The revision that created the record.
     pub created: Revision,
-    /// The entry that changed it last.
+    /// The revision of the last change.
     pub modified: Revision,
 }
 
 impl FederatedBundle {
-    /// The key of the record of a trust domain.
+    /// Returns the record key for a trust domain.
     pub fn key_of(trust_domain: &TrustDomain) -> Uuid {
         key_of(b"carrack bundle v1\0", trust_domain.as_str().as_bytes())
     }
 }
 
-/// Which bundle of our own trust domain this is.
+/// The version of the local trust domain's bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleVersion {
-    /// Of its roots and keys.
+    /// The digest of the bundle's roots and JWT keys.
     pub content: Digest,
-    /// Its number: seconds since 1970 at the change, so that it grows after a return to an old copy too.
+    /// The sequence number. It is the Unix time of the change in seconds, so it still increases after a restore from
+    /// backup.
     pub sequence: u64,
 }
 
-/// A record that the secondaries follow by a key of fixed size.
+/// A record that is replicated to secondaries under a fixed-size key.
 pub(crate) trait Followed: Clone + PartialEq {
-    /// Its key.
+    /// Returns the record key.
     fn key(&self) -> Uuid;
-    /// The entries that made and changed it, which each datacenter counts for itself.
+    /// Returns the creation and modification revisions, which are local to each datacenter.
     fn revisions(&mut self) -> (&mut Revision, &mut Revision);
 }
 

@@ -1,6 +1,7 @@
-//! X.509: requests that were verified, certificates built from policy, and the facts read from certificates.
+//! X.509 support: CSR verification, certificate construction from policy, certificate parsing and chain validation.
 //!
-//! Everything here is a function of its arguments: keys sign through [`crate::key::Signer`], times and serials are given.
+//! All functions here are pure. Keys sign through [`crate::key::Signer`], and the caller supplies times and serial
+//! numbers.
 
 pub mod authority;
 pub mod certificate;

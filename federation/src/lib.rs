@@ -1,7 +1,8 @@
-//! Between the datacenters of one trust domain. The primary signs issuers for the others and lets them follow its tables; a secondary
-//! makes its own keys, asks for what it needs, takes over what it hears, and lives without the primary until its issuers end.
+//! Federation between the datacenters of one trust domain. The primary signs issuers for the secondaries and streams
+//! its tables to them. A secondary generates its own keys, requests issuers and replicates the tables. It keeps working
+//! without the primary until its issuers expire.
 //!
-//! Architecture Invariant: this crate knows neither consensus nor network: both are ports.
+//! Architecture Invariant: this crate depends on neither Raft nor the network. It uses both through traits (ports).
 
 pub mod ports;
 pub mod primary;

@@ -1,4 +1,5 @@
-//! What this crate needs: the replicated log of its own datacenter, the way to the primary, and whoever keeps the roots' keys.
+//! The traits (ports) that this crate depends on: the local Raft log, the client for the primary datacenter, and the
+//! signer that holds the root keys.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,29 +17,32 @@ use carrack_authority::{
 use futures::{future::BoxFuture, stream::BoxStream};
 use tokio::time::Instant;
 
-/// The replicated log of this datacenter.
+/// The Raft log of this datacenter.
 pub trait Log: Send + Sync {
-    /// The state as this server has applied it.
+    /// Returns the state that this server has applied so far.
     fn state(&self) -> State;
 
-    /// The log's time.
+    /// Returns the current cluster time.
     fn log_time(&self) -> Timestamp;
 
-    /// The committed state, confirmed by a majority after this was called.
+    /// Performs a linearizable read: returns the committed state, confirmed by a majority after this call started.
     fn confirmed(&self, within: Duration) -> BoxFuture<'_, Result<State, LogError>>;
 
-    /// Waits until one of the tables has changed after the revision beside it, or until the deadline.
+    /// Waits until one of the tables changes after its given revision, or until the deadline.
     fn changed(&self, after: Vec<(WatchKey, Revision)>, deadline: Instant) -> BoxFuture<'_, ()>;
 
-    /// Waits until this server has applied an index; whether it has by the deadline.
+    /// Waits until this server has applied `index`. Returns `false` if the deadline passes first.
     fn applied(&self, index: u64, deadline: Instant) -> BoxFuture<'_, bool>;
 
-    /// On the leader: the servers of this datacenter that have not answered for a while, and are not waited for.
+    /// Returns the servers in this datacenter that have not responded for a while and are no longer waited for. Only
+    /// meaningful on the leader.
     fn absent(&self) -> BTreeSet<NodeId>;
 
-    /// A digest of all that a datacenter which reads this level has of a table of the primary, when it has followed that to its end: the
-    /// same there and in the primary. `None`: the table has none. It covers the records that end after `ending_after`, or else those that
-    /// never end. Made beside the async tasks.
+    /// Computes a digest of the records in a replicated table that a datacenter at feature level `reads` receives. A
+    /// fully synced secondary gets the same digest as the primary. Returns `None` if the table has no digest.
+    ///
+    /// The digest covers the records that expire after `ending_after`. With `None`, it covers those that never expire.
+    /// The computation does not block the async runtime.
     fn digest(
         &self,
         state: State,
@@ -47,80 +51,82 @@ pub trait Log: Send + Sync {
         ending_after: Option<Timestamp>,
     ) -> BoxFuture<'_, Option<Digest>>;
 
-    /// Proposes a command, and waits for its outcome and until this server has applied it.
+    /// Proposes a command, and returns its outcome once this server has applied it.
     fn propose(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Outcome, LogError>>;
 }
 
-/// The log did not answer.
+/// A failed read from or write to the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct LogError(pub String);
 
-/// A part of a table, as the primary sent it.
+/// One message from the primary on a table's replication stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heard {
-    /// What changed.
     pub change: Change,
-    /// How far the table is followed then.
+    /// The replication cursor after this change.
     pub to: Cursor,
-    /// Whether that was all that the primary had.
+    /// Whether the secondary is fully caught up after this message.
     pub is_all: bool,
-    /// The revision of the primary's log when it was sent.
+    /// The primary's log revision when it sent the message.
     pub primary_revision: Revision,
-    /// Now and then, when nothing is new: what [`Log::digest`] must be there.
+    /// The expected results of [`Log::digest`] in the secondary. Set only periodically, on messages without changes.
     pub digests: Digests,
 }
 
-/// What a follower compares its table with.
+/// The primary's digests of a table, which a secondary compares with its own replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digests {
-    /// Of the records that never end.
+    /// The digest of the records that never expire.
     pub lasting: Option<Digest>,
-    /// Of the records that end after this time. Each datacenter drops earlier ones by its own clock.
+    /// A cutoff time and the digest of the records that expire after it. Each datacenter drops earlier records
+    /// according to its own clock.
     pub ending: Option<(Timestamp, Digest)>,
 }
 
-/// A request for an issuer, as a secondary sends it.
+/// A secondary's request for the primary to sign an issuer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IssuerAsked {
-    /// The server that made the key.
+    /// The server that generated the key.
     pub node: NodeId,
-    /// Its name.
+    /// The name of that server.
     pub node_name: Name,
-    /// The root that shall sign.
+    /// The root that should sign the issuer.
     pub root: KeyId,
-    /// The PKCS#10 request.
+    /// The PKCS#10 CSR.
     pub csr: Der,
 }
 
-/// What a datacenter tells of itself.
+/// The information that a secondary reports about itself to the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
-    /// Where it is and how its servers are known.
+    /// The datacenter's identity, WAN addresses and server CA roots.
     pub facts: DatacenterFacts,
-    /// Which servers it has.
+    /// The datacenter's server list.
     pub servers: KnownServers,
-    /// Its feature level: what is above it, it cannot read.
+    /// The datacenter's feature level. It cannot read records from a higher level.
     pub reads: FeatureLevel,
-    /// The deleted namespaces in which it issues nothing any more, of those whose deletion waits for its word.
+    /// The pending namespace deletions that the datacenter confirms. It no longer issues certificates in these
+    /// namespaces.
     pub deleted_namespaces: Vec<Name>,
-    /// The keys of JWT-SVIDs that it publishes, of those that wait for its word.
+    /// The unconfirmed JWT-SVID signing keys that the datacenter now publishes.
     pub jwt_keys: Vec<KeyId>,
-    /// The longest refresh hint among its servers that partners poll.
+    /// The longest refresh hint among the datacenter's servers that federated trust domains poll.
     pub refresh_hint: Option<Duration>,
 }
 
-/// A table that is followed.
+/// An open replication stream for one table.
 pub struct Following {
-    /// The server of the primary that tells it, by its address.
+    /// The address of the server in the primary that sends the stream.
     pub server: String,
-    /// What it tells.
+    /// The messages from that server.
     pub heard: BoxStream<'static, Result<Heard, WanError>>,
 }
 
-/// The way from a secondary to the primary.
+/// A secondary's client for the primary datacenter.
 pub trait FromPrimary: Send + Sync {
-    /// A table and each of its changes, from where this datacenter is, without what is above its feature level.
+    /// Opens a replication stream for a table, starting at the cursor `from`. Records above the feature level `reads`
+    /// are omitted.
     fn follow<'a>(
         &'a self,
         primary: &'a Datacenter,
@@ -129,84 +135,77 @@ pub trait FromPrimary: Send + Sync {
         reads: FeatureLevel,
     ) -> BoxFuture<'a, Result<Following, WanError>>;
 
-    /// A server of the primary was silent on a stream: if it is still spoken to, another one is asked next.
+    /// Reports that a server in the primary has stopped sending on a stream. If the client is still using that server,
+    /// the next request goes to another one.
     fn distrust(&self, primary: &Datacenter, server: &str);
 
-    /// Has an issuer signed.
+    /// Requests a signed issuer certificate.
     fn sign_issuer<'a>(&'a self, primary: &'a Datacenter, asked: IssuerAsked) -> BoxFuture<'a, Result<Der, WanError>>;
 
-    /// Tells where this datacenter is, how its servers are known, and which it has.
+    /// Reports this datacenter's addresses, server CA roots and server list.
     fn announce<'a>(&'a self, primary: &'a Datacenter, told: Announcement) -> BoxFuture<'a, Result<(), WanError>>;
 
-    /// Tells where this datacenter is with the roots.
+    /// Reports this datacenter's root rotation status.
     fn stand<'a>(&'a self, primary: &'a Datacenter, standing: Standing) -> BoxFuture<'a, Result<(), WanError>>;
 
-    /// Has a key of JWT-SVIDs of this server published in every datacenter.
+    /// Requests that this server's JWT-SVID signing key be published in every datacenter.
     fn publish_jwt_key<'a>(&'a self, primary: &'a Datacenter, key: PublicKey) -> BoxFuture<'a, Result<(), WanError>>;
 }
 
-/// Another datacenter did not do what it was asked for.
+/// A failed request to another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WanError {
-    /// No server of it could be reached.
+    /// None of the datacenter's servers could be reached.
     #[error("datacenter `{datacenter}` cannot be reached: {reason}")]
     Unreachable {
-        /// Which.
         datacenter: Name,
-        /// Each server and what happened.
+        /// Each server's address with its error.
         reason: String,
     },
-    /// A server of it is reachable, but one side does not accept the other's certificate.
+    /// A server is reachable, but one side does not accept the other's certificate.
     #[error("the TLS handshake with datacenter `{datacenter}` failed: {reason}")]
     Tls {
-        /// The other datacenter.
         datacenter: Name,
         /// Each address with its error.
         reason: String,
     },
-    /// It refuses.
-    #[error("datacenter `{datacenter}` refuses: {reason}")]
+    /// The datacenter rejected the request.
+    #[error("datacenter `{datacenter}` rejected the request: {reason}")]
     Refused {
-        /// Which.
         datacenter: Name,
-        /// Why.
         reason: String,
     },
-    /// It has enough to do, and has not done it.
+    /// The datacenter is overloaded and did not process the request.
     #[error("datacenter `{datacenter}` is busy: {reason}")]
     Busy {
-        /// Which.
         datacenter: Name,
-        /// With what.
         reason: String,
     },
-    /// What it sent is not in its form.
-    #[error("datacenter `{datacenter}` sent what cannot be read: {reason}")]
+    /// The datacenter's response is malformed.
+    #[error("datacenter `{datacenter}` sent a response that cannot be read: {reason}")]
     Unreadable {
-        /// Which.
         datacenter: Name,
-        /// What is wrong.
         reason: String,
     },
 }
 
-/// Whoever keeps the keys of the roots, in the primary.
+/// The signer in the primary that has access to the root keys.
 pub trait IssuerSigner: Send + Sync {
-    /// Signs an issuer of another datacenter.
+    /// Signs an issuer for a server in another datacenter.
     fn sign<'a>(&'a self, root: &'a Root, issuer: IssuerToSign) -> BoxFuture<'a, Result<SignedCertificate, String>>;
 }
 
-/// An issuer of another datacenter to sign.
+/// The parameters for signing an issuer for a server in another datacenter.
 #[derive(Clone, Debug)]
 pub struct IssuerToSign {
-    /// The request, checked.
+    /// The verified CSR.
     pub csr: VerifiedIssuerCsr,
-    /// The datacenter of its server.
+    /// The server's datacenter.
     pub datacenter: Name,
     /// The server's name.
     pub server: Name,
-    /// The time now.
+    /// The signing time.
     pub now: Timestamp,
-    /// How long it may live.
+    /// The maximum lifetime of the issuer.
     pub ttl: Duration,
 }

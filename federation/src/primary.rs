@@ -1,4 +1,5 @@
-//! What the primary offers to the other datacenters: its tables to follow, and issuers. Who asks, the connection has shown.
+//! The primary datacenter's side of federation: streams tables to the secondaries and signs their issuers. The caller
+//! has already authenticated the secondary through its connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,28 +17,33 @@ use tokio::time::{Instant, sleep};
 
 use crate::ports::{Digests, Heard, IssuerAsked, IssuerSigner, IssuerToSign, Log, LogError};
 
-/// How often a stream on which nothing changes says that it is alive, and that what it has said is still the committed state.
+/// Interval between heartbeats on an idle replication stream. A heartbeat also confirms that the data sent so far is
+/// still the committed state.
 pub const ALIVE_EVERY: Duration = Duration::from_secs(5);
-/// How long the list of datacenters rests after it was sent: it is sent as a whole, and each of them may change it every second.
+/// Minimum interval between updates of the datacenter list. The list is sent in full, and each datacenter may change it
+/// every second.
 const DATACENTERS_REST: Duration = Duration::from_secs(2);
-/// How long a server may take to have its state confirmed; one that cannot is cut off, and its followers go to another one.
+/// Timeout for a linearizable read. A server that exceeds it is assumed to be partitioned, and the secondaries switch
+/// to another server.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
-/// How long a server that is behind its follower may take to catch up before it is sure that the follower has heard of another history.
+/// How long a server that is behind a secondary's cursor waits to catch up. After that, it concludes that the secondary
+/// replicated a different history.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
-/// How often a follower is told what it must have.
+/// Interval between the digests that a secondary uses to verify its replica.
 const COMPARED_EVERY: Duration = Duration::from_secs(60);
-/// A record is compared until so long before its end: a follower's clock may be ahead by that much.
+/// Records that expire within this margin are excluded from digests, because a secondary's clock may be ahead by this
+/// much.
 const COMPARED_UNTIL_END: Duration = Duration::from_secs(300);
-/// How long the record of an issuer may take.
+/// Timeout for committing the record of a signed issuer.
 const RECORDED_WITHIN: Duration = Duration::from_secs(10);
 
-/// A request of another datacenter is not fulfilled.
+/// An error in handling a request from another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PrimaryError {
-    /// It cannot be fulfilled here and now: another server, or later.
+    /// A temporary failure. The request may succeed on another server or later.
     #[error("{0}")]
     Unavailable(String),
-    /// It is refused.
+    /// The request is rejected.
     #[error("{0}")]
     Refused(String),
 }
@@ -52,7 +58,8 @@ fn refused(reason: impl Into<String>) -> PrimaryError {
     PrimaryError::Refused(reason.into())
 }
 
-/// A table and each of its changes, from where the follower is, without what is above the feature level that it reads. The stream ends when this server cannot tell any more what is committed.
+/// Streams a table's changes from the secondary's cursor, omitting records above the feature level `reads`. The stream
+/// ends when this server can no longer confirm the committed state.
 pub fn follow(
     log: Arc<dyn Log>,
     table: Table,
@@ -65,16 +72,17 @@ pub fn follow(
         let deadline = Instant::now() + CAUGHT_UP_WITHIN;
         let heard = cursor.revision.max(cursor.reading.unwrap_or_default());
         if !log.applied(heard.0, deadline).await {
-            // A majority has confirmed the state: it has forgotten what the follower heard, since all servers came back from copies.
+            // A majority has confirmed this state, so the revisions that the secondary received are lost. This happens
+            // when all servers are restored from backups.
             let index = state.index();
-            tracing::warn!(%table, %heard, index, "a follower has heard of what is no more here, and reads the table anew");
+            tracing::warn!(%table, %heard, index, "a secondary's replication cursor is ahead of the primary's log; restarting it with a full resync of the table");
             state = confirmed(&*log).await?;
             cursor = Cursor::default();
             let primary_revision = Revision(state.index());
             let digests = Digests::default();
             yield Heard { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digests };
         }
-        // The first word is due at once: the follower learns that it is heard.
+        // Send the first message immediately, so that the secondary knows that the stream is open.
         let mut due = Instant::now();
         let (began, mut compared_at) = (Instant::now(), None::<Instant>);
         loop {
@@ -84,7 +92,8 @@ pub fn follow(
                 due = Instant::now() + ALIVE_EVERY;
                 let change = change.readable_at(reads);
                 yield Heard { change, to, is_all, primary_revision, digests: Digests::default() };
-                // A table that changes all the time never has a sign of life to go with. The change itself waits for no digest.
+                // A constantly changing table never sends the heartbeats that carry digests, so send them here. They
+                // follow the change so that they do not delay it.
                 if compared_at.unwrap_or(began).elapsed() >= COMPARED_EVERY && next(&state, table, &cursor).is_none() {
                     compared_at = Some(Instant::now());
                     let digests = digests_of(&*log, &state, table, reads).await;
@@ -99,7 +108,7 @@ pub fn follow(
                 continue;
             }
             if Instant::now() < due {
-                // A change that is none of this table's does not put the sign of life off.
+                // Changes to other tables must not postpone the heartbeat.
                 let seen = table_keys(table).iter().map(|key| (*key, state.modified(key))).collect();
                 log.changed(seen, due).await;
                 state = log.state();
@@ -136,13 +145,13 @@ async fn confirmed(log: &dyn Log) -> Result<State, PrimaryError> {
 fn only_primary(state: &State) -> Result<(), PrimaryError> {
     match state.primary() {
         Some(primary) => Err(refused(format!("this datacenter is a secondary; the primary is `{primary}`"))),
-        None if state.cluster().is_none() => Err(PrimaryError::Unavailable("this datacenter has not begun".into())),
+        None if state.cluster().is_none() => Err(PrimaryError::Unavailable("this datacenter is not bootstrapped".into())),
         None => Ok(()),
     }
 }
 
-/// Signs an issuer of a server of another datacenter, and answers it once its record is committed. The same key is answered with the
-/// same certificate.
+/// Signs an issuer for a server in another datacenter, and returns the certificate once its record is committed.
+/// Idempotent: the same key always gets the same certificate.
 pub async fn sign_issuer(
     log: &dyn Log,
     signer: &dyn IssuerSigner,
@@ -151,14 +160,14 @@ pub async fn sign_issuer(
 ) -> Result<Der, PrimaryError> {
     let state = confirmed(log).await?;
     if state.datacenter(datacenter).is_none() {
-        return Err(refused(format!("the datacenter `{datacenter}` is not one of this federation")));
+        return Err(refused(format!("the datacenter `{datacenter}` is not a member of this federation")));
     }
     let csr = VerifiedIssuerCsr::verify(asked.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| refused(error.to_string()))?;
-    let cluster = state.cluster().ok_or_else(|| PrimaryError::Unavailable("this datacenter has not begun".into()))?;
+    let cluster = state.cluster().ok_or_else(|| PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))?;
     if *csr.trust_domain() != cluster.trust_domain {
         let (asked, own) = (csr.trust_domain(), &cluster.trust_domain);
-        return Err(refused(format!("the request is for the trust domain `{asked}`, this one is `{own}`")));
+        return Err(refused(format!("the CSR is for trust domain `{asked}`, but the primary's trust domain is `{own}`")));
     }
     if let Some(answer) = recorded(&state, datacenter, &asked, &csr) {
         return answer;
@@ -167,18 +176,18 @@ pub async fn sign_issuer(
         let (name, node) = (&asked.node_name, asked.node);
         return Err(match state.servers_of(datacenter) {
             Some(servers) if servers.is_removed(node) => {
-                refused(format!("the datacenter `{datacenter}` has removed its server {name} ({node})"))
+                refused(format!("server {name} ({node}) has been removed from datacenter `{datacenter}`"))
             }
             _ => PrimaryError::Unavailable(format!(
-                "the datacenter `{datacenter}` has not told yet that it has the server {name} ({node})"
+                "datacenter `{datacenter}` has not yet reported server {name} ({node}) as a member"
             )),
         });
     }
     state.check_may_have_issuer(datacenter, asked.node).map_err(|rejection| refused(rejection.to_string()))?;
     let root = state.roots(Ca::Mesh).find(&asked.root).cloned();
-    let root = root.ok_or_else(|| refused(format!("there is no root {}", asked.root)))?;
+    let root = root.ok_or_else(|| refused(format!("there is no root {} in the trust bundle", asked.root)))?;
     if root.phase == RootPhase::Retired {
-        return Err(refused(format!("root {} is retired and signs nothing more", asked.root)));
+        return Err(refused(format!("root {} is retired and can no longer sign issuers", asked.root)));
     }
     let (now, ttl) = state.clock().life_of_ca(log.log_time(), state.ca_config().config.intermediate_ttl);
     let key = csr.public_key().id;
@@ -201,10 +210,10 @@ pub async fn sign_issuer(
             "unexpected result of recording an issuer: {}",
             carrack_authority::error_text::variant_words(&other)
         ))),
-        // Another server has signed for the same key meanwhile.
+        // Another server has concurrently signed an issuer for the same key.
         Err(Rejection::AlreadyExists { what }) => {
             let state = confirmed(log).await?;
-            recorded(&state, datacenter, &asked, &csr).unwrap_or_else(|| Err(refused(format!("{what} exists already"))))
+            recorded(&state, datacenter, &asked, &csr).unwrap_or_else(|| Err(refused(format!("{what} already exists"))))
         }
         Err(rejection @ (Rejection::Halted | Rejection::LimitReached { .. })) => {
             Err(PrimaryError::Unavailable(rejection.to_string()))
@@ -213,7 +222,7 @@ pub async fn sign_issuer(
     }
 }
 
-/// The answer to a request whose key was certified before.
+/// Returns the response for a CSR whose key is already certified, or `None` if the key is new.
 fn recorded(
     state: &State,
     datacenter: &Name,
@@ -224,7 +233,7 @@ fn recorded(
     let is_same = found.datacenter == *datacenter && found.node == asked.node && found.root == asked.root;
     Some(match is_same {
         true => Ok(found.certificate.clone()),
-        false => Err(refused(format!("the key {} has an issuer of another server or root", found.id))),
+        false => Err(refused(format!("the key {} is already used by an issuer of another server or under another root", found.id))),
     })
 }
 

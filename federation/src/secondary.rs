@@ -1,4 +1,5 @@
-//! A secondary's life: what its leader follows of the primary, asks of it, and tells it.
+//! The secondary datacenter's side of federation. Its leader replicates the primary's tables, requests issuers and
+//! reports the datacenter's status.
 
 mod machine;
 mod status;

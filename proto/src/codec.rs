@@ -1,5 +1,5 @@
-//! The codec of streams that are many and at rest: a buffer is as long as the longest message that went through it, and none is made
-//! before the first one. tonic's own takes 8 KiB each way for every stream.
+//! A gRPC codec for large numbers of mostly idle streams. Buffers are allocated on first use and grow only to the size
+//! of the largest message. tonic's default codec allocates 8 KiB in each direction for every stream.
 
 use std::marker::PhantomData;
 
@@ -10,14 +10,14 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// Messages that are ready at once go together up to this: tonic's own bound.
+/// Messages that are ready at the same time are batched up to this size, which is tonic's default.
 const TOGETHER_BYTES_MAX: usize = 32 * 1024;
 
-/// Protobuf messages in buffers no longer than they are.
+/// A protobuf codec whose buffers are no larger than its messages.
 #[derive(Clone, Copy, Debug)]
 pub struct SparingCodec<T, U>(PhantomData<(T, U)>);
 
-/// Encodes.
+/// The encoder of [`SparingCodec`].
 #[derive(Debug)]
 pub struct SparingEncoder<T>(PhantomData<T>);
 
@@ -56,7 +56,7 @@ impl<T: Message> Encoder for SparingEncoder<T> {
 
     fn encode(&mut self, item: T, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
         into.reserve(item.encoded_len());
-        item.encode(into).map_err(|error| Status::internal(format!("a message does not fit: {error}")))
+        item.encode(into).map_err(|error| Status::internal(format!("failed to encode a message: {error}")))
     }
 
     fn buffer_settings(&self) -> BufferSettings {

@@ -1,5 +1,5 @@
-//! Between the wire's messages and the domain's values. What comes from a peer is checked here for its form; what it means is
-//! checked by whoever takes it over.
+//! Converts between wire messages and domain types. These conversions check only that a peer's message is well-formed.
+//! The code that consumes a value validates its meaning.
 
 pub mod agent;
 pub mod envoy;

@@ -1,4 +1,5 @@
-//! Servers say of each bundle that all of their agents have it: whatever waits until a new root is known everywhere waits for that.
+//! Records, for each server, the trust bundle revision that all of its agents have received. Steps that require a new
+//! root to be trusted everywhere wait for these acknowledgements.
 
 use super::{Change, State, check};
 use crate::{
@@ -9,16 +10,17 @@ use crate::{
     root::Ca,
 };
 
-/// What a bundle is made of.
+/// The tables that make up the trust bundle.
 const BUNDLE: [WatchKey; 3] = [WatchKey::Roots(Ca::Mesh), WatchKey::Roots(Ca::Server), WatchKey::RevokedIssuers];
 
 impl State {
-    /// The revision of what verifiers trust: the last change of a root, of the mesh CA or of the server CA, or of a revoked issuer.
+    /// Returns the revision of the trust bundle: the last change to a mesh CA root, a server CA root or a revoked
+    /// issuer.
     pub fn bundle_revision(&self) -> Revision {
         BUNDLE.iter().map(|key| self.modified(key)).max().unwrap_or_default()
     }
 
-    /// What a server said of its agents.
+    /// Returns a server's latest report of the trust bundle revision that its agents have received.
     pub fn acknowledgement(&self, node: NodeId) -> Option<&Acknowledgement> {
         self.acknowledgements.get(&node)
     }
@@ -33,24 +35,24 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         check::from_itself(node, proposer)?;
         self.found_member(node)?;
-        // Also what a command before this one in the same entry has changed.
+        // Include changes by earlier commands in the same log entry.
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
         let newest = if is_changed_here { change.revision() } else { self.bundle_revision() };
         if bundle > newest {
-            let reason = format!("the newest one is {newest}");
-            return Err(check::invalid(format!("the bundle {bundle}"), reason));
+            let reason = format!("the latest revision is {newest}");
+            return Err(check::invalid(format!("trust bundle revision {bundle}"), reason));
         }
         if lagging.named.len() > LAGGING_NAMED_MAX || lagging.named.len() as u64 > lagging.count {
-            let reason = format!("of {} agents at most {LAGGING_NAMED_MAX} are named", lagging.count);
+            let reason = format!("it may name at most {LAGGING_NAMED_MAX} agents, and no more than the {} that it counts as lagging", lagging.count);
             return Err(check::invalid(format!("a report that names {} lagging agents", lagging.named.len()), reason));
         }
         if let Some(told) = self.acknowledgements.get(&node) {
             if told.bundle == bundle && told.lagging == *lagging {
                 return Ok(Outcome::Done);
             }
-            // What all had is not taken back by a word that was long on its way.
+            // A delayed report must not lower the acknowledged revision.
             if told.bundle > bundle {
-                let what = format!("the bundle that the agents of server {node} have");
+                let what = format!("the trust bundle acknowledged by the agents of server {node}");
                 return Err(Rejection::Conflict { what, expected: bundle, found: told.bundle });
             }
         }

@@ -1,4 +1,4 @@
-//! Tokens and policies are written, and what a token may do is looked up.
+//! Applies commands that write ACL tokens and policies, and resolves a token's permissions.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl State {
             }
         }
         if token.expires_at.is_some() || !token.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) {
-            return Err(check::invalid("the bootstrap token", "it must be a management token that never ends"));
+            return Err(check::invalid("the bootstrap token", "it must be a management token that never expires"));
         }
         self.put_token(change, Revision::default(), token)?;
         self.acl.bootstrapped = change.revision();
@@ -60,8 +60,8 @@ impl State {
         (token.created, token.created_at) = former.as_ref().map_or(first, |former| (former.created, former.created_at));
         token.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
         if !token.is_local || former.as_ref().is_some_and(|former| !former.is_local) {
-            // Also one that is like the copy here: the primary's may be another one by now.
-            self.only_in_primary("a token that holds in every datacenter (one that is not `Local`)")?;
+            // Reject even a write that matches the local replica, because the token may have changed in the primary.
+            self.only_in_primary("a global token (one that is not `Local`)")?;
         }
         if former.as_deref() == Some(&token) {
             return Ok(Outcome::Done);
@@ -87,7 +87,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Whether a token is none that is built in: of those the anonymous one can have policies.
+    /// Returns whether a token is writable. Built-in tokens are read-only, except that the anonymous token can be given
+    /// policies from feature level 2.
     pub(super) fn may_be_written(&self, token: &Token) -> bool {
         !token.accessor.is_reserved() || (token.is_anonymous() && self.supports(RIGHTS))
     }
@@ -102,7 +103,7 @@ impl State {
         check_links(token, self.supports(ROLES))?;
         self.check_roles_of(token)?;
         if token.expires_at.is_some_and(|end| end <= self.now) {
-            return Err(check::invalid("the token's expiration time", "it has passed"));
+            return Err(check::invalid("the token's expiration time", "it is in the past"));
         }
         self.check_policies(&token.policies)
     }
@@ -114,8 +115,8 @@ impl State {
         let found = self.acl.token(accessor, Timestamp::EPOCH);
         let (is_known, is_local) = (found.is_some(), found.is_some_and(|token| token.is_local));
         if !is_local {
-            // One that is not known here may be one that the primary has just made.
-            self.only_in_primary("a token that holds in every datacenter (one that is not `Local`)")?;
+            // An unknown token may be a global token that the primary has just created.
+            self.only_in_primary("a global token (one that is not `Local`)")?;
             if is_known {
                 self.note_for_secondaries(change, Table::Tokens, accessor.0);
             }
@@ -190,7 +191,7 @@ impl State {
         self.acl.token(token.accessor, self.now).is_some_and(|found| found.secret == token.secret)
     }
 
-    /// What a token may do in this datacenter.
+    /// Resolves a token's permissions in this datacenter.
     pub fn authorizer(&self, token: &Token) -> Authorizer {
         let (namespaces, roles): (Vec<_>, Vec<_>) =
             self.roles_of(token).into_iter().partition(|role| role.of_namespace.is_some());
@@ -239,18 +240,19 @@ impl State {
     }
 }
 
-/// The bounds of a policy, which hold wherever it was written.
+/// Checks a policy's size limits. They apply to both local writes and replicated policies.
 pub(super) fn check_policy_bounds(policy: &Policy) -> Result<(), Rejection> {
     check::text("policy name", split(&policy.name).1, POLICY_NAME_BYTES_MAX)?;
     check::text("policy description", &policy.description, DESCRIPTION_BYTES_MAX)?;
-    check::text("policy rules", &policy.source, RULES_BYTES_MAX)?;
-    check::at_most("rules of a policy", policy.rules.len(), RULES_MAX)?;
+    check::text("the policy's rule text", &policy.source, RULES_BYTES_MAX)?;
+    check::at_most("rules in a policy", policy.rules.len(), RULES_MAX)?;
     let names = policy.rules.iter().map(|rule| rule.scope.name_bytes());
-    check::at_most("bytes of names in the rules of a policy", names.sum(), RULES_BYTES_MAX)?;
-    check::at_most("datacenters of a policy", policy.datacenters.len(), TOKEN_LINKS_MAX)
+    check::at_most("bytes of names in a policy's rules", names.sum(), RULES_BYTES_MAX)?;
+    check::at_most("datacenters listed in a policy", policy.datacenters.len(), TOKEN_LINKS_MAX)
 }
 
-/// What of a token never changes: whoever holds its secret keeps holding it, for as long as was said.
+/// Rejects changes to a token's immutable fields. The holder of the secret keeps the same credential until its original
+/// expiry.
 fn check_same_credential(former: &Token, token: &Token) -> Result<(), Rejection> {
     let changed = [
         ("SecretID", former.secret != token.secret),
@@ -259,12 +261,12 @@ fn check_same_credential(former: &Token, token: &Token) -> Result<(), Rejection>
         ("AuthMethod", former.auth_method != token.auth_method),
     ];
     match changed.into_iter().find(|(_, is_changed)| *is_changed) {
-        Some((field, _)) => Err(check::invalid(format!("the token's {field}"), "it never changes")),
+        Some((field, _)) => Err(check::invalid(format!("the token's {field}"), "it cannot be changed after the token is created")),
         None => Ok(()),
     }
 }
 
-/// The bounds of identities.
+/// Checks the limits on the number of service identities, node identities and datacenters per service identity.
 pub(super) fn check_identities(
     what: &str,
     services: &[ServiceIdentity],
@@ -274,12 +276,13 @@ pub(super) fn check_identities(
     check::at_most(what, datacenters.max(services.len()).max(nodes.len()), TOKEN_LINKS_MAX)
 }
 
-/// The bounds of a token's links, and those that its feature level does not know.
+/// Checks the limits on a token's policies, identities and roles. Rejects roles if the feature level does not support
+/// them.
 pub(super) fn check_links(token: &Token, has_roles: bool) -> Result<(), Rejection> {
-    let what = "policies, identities or datacenters of a token";
+    let what = "policies, identities or datacenters linked to a token";
     check::at_most(what, token.policies.len(), TOKEN_LINKS_MAX)?;
     check_identities(what, &token.service_identities, &token.node_identities)?;
-    check::at_most("roles of a token", token.roles.len(), TOKEN_LINKS_MAX)?;
+    check::at_most("roles linked to a token", token.roles.len(), TOKEN_LINKS_MAX)?;
     match token.roles.first() {
         Some(role) if !has_roles => Err(check::not_found(format!("role {role}"))),
         _ => Ok(()),

@@ -1,5 +1,6 @@
-//! Agents come with a token, and go when an operator removes them. Each is known by one key; a host that is set up anew joins again
-//! under its name, and its former key is nobody's then.
+//! Applies commands that admit and remove agents. An agent joins with a one-time token and is identified by its public
+//! key until an operator removes it. A reinstalled host can rejoin under the same name, which invalidates its previous
+//! key.
 
 use std::sync::Arc;
 
@@ -13,27 +14,25 @@ use crate::{
 };
 
 impl State {
-    /// The agents, by name.
+    /// Returns all agents, ordered by name.
     pub fn agents(&self) -> impl Iterator<Item = &Arc<Agent>> {
         self.agents.values()
     }
 
-    /// How many there are.
     pub fn agent_count(&self) -> usize {
         self.agents.len()
     }
 
-    /// One of them.
     pub fn agent(&self, node: &Name) -> Option<&Arc<Agent>> {
         self.agents.get(node)
     }
 
-    /// The agent that is known by this key.
+    /// Returns the agent that is registered with this public key.
     pub fn agent_of_key(&self, public_key: &Digest) -> Option<&Arc<Agent>> {
         self.agents.get(self.agent_keys.get(public_key)?)
     }
 
-    /// The agent token with this digest.
+    /// Returns the agent token whose secret has this digest.
     pub fn agent_token(&self, secret: &Digest) -> Option<&AgentToken> {
         self.agent_tokens.get(secret)
     }
@@ -51,8 +50,8 @@ impl State {
         check::room("unused agent tokens", unused, AGENT_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(AGENT_TOKEN_TTL_MAX) {
             let days = AGENT_TOKEN_TTL_MAX.as_secs() / 86_400;
-            let reason = format!("it must be within {days} days after {}", change.now);
-            return Err(check::invalid(format!("the agent token's end {}", token.expires_at), reason));
+            let reason = format!("it must be in the future and at most {days} days after {}", change.now);
+            return Err(check::invalid(format!("the agent token's expiration time {}", token.expires_at), reason));
         }
         self.forget_used_agent_token();
         let mut token = token.clone();
@@ -62,7 +61,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Used tokens are kept for lost replies, but no more of them than of unused ones.
+    /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
+    /// are kept so that an agent can retry its join after a lost response.
     fn forget_used_agent_token(&mut self) {
         if self.agent_tokens.len() < 2 * AGENT_TOKENS_MAX {
             return;
@@ -82,19 +82,19 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let refused = |reason: String| Rejection::AgentTokenRefused { reason };
         let token = self.agent_tokens.get(secret).filter(|token| token.expires_at >= change.now);
-        let token = token.ok_or_else(|| refused("it is unknown or has ended".into()))?;
+        let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
         if token.node != *node {
-            return Err(refused(format!("it is for the agent `{}`, not for `{node}`", token.node)));
+            return Err(refused(format!("it was created for agent `{}`, not for `{node}`", token.node)));
         }
         let is_known = |state: &Self| state.agent(node).is_some_and(|agent| agent.public_key == public_key);
         match token.consumed {
             Some(key) if key == public_key && is_known(self) => return Ok(Outcome::Done),
-            Some(key) if key == public_key => return Err(refused("its agent was removed or replaced since".into())),
-            Some(_) => return Err(refused("it was used already, by an agent with another key".into())),
+            Some(key) if key == public_key => return Err(refused("the agent that used it has since been removed or replaced".into())),
+            Some(_) => return Err(refused("it was already used by an agent with a different key".into())),
             None => {}
         }
         if let Some(other) = self.agent_of_key(&public_key).filter(|other| other.node != *node) {
-            let what = format!("an agent with this key, `{}`", other.node);
+            let what = format!("an agent with the same key (`{}`)", other.node);
             return Err(Rejection::AlreadyExists { what });
         }
         let former = self.agents.get(node).cloned();

@@ -1,4 +1,5 @@
-//! The permanent list of root keys that were revoked, tainted or exposed to a compromised server. No provider can publish them again.
+//! Maintains the permanent list of root keys that were revoked, tainted or exposed to a compromised server. No CA
+//! provider can publish a root with such a key again.
 
 use super::{State, check};
 use crate::{
@@ -9,18 +10,21 @@ use crate::{
     x509::public_key::certified_key_id,
 };
 
-/// A root's ID is the key identifier that its certificate claims, so the same key can return under another ID. The list uses the key itself.
+/// Returns the ID computed from a root's public key, which is what the ban list stores. The root's own ID is only the
+/// key identifier that its certificate claims, so the same key could return under another ID.
 fn key_of(root: &NewRoot) -> KeyId {
     certified_key_id(root.certificate.as_bytes()).unwrap_or(root.id)
 }
 
 impl State {
-    /// Whether a root with this public key was revoked, tainted or compromised. The list is empty below feature level 3.
+    /// Returns whether a root with this public key was revoked, tainted or compromised. The ban list is empty below
+    /// feature level 3.
     pub fn is_root_key_banned(&self, key: &KeyId) -> bool {
         self.banned_root_keys.contains(key)
     }
 
-    /// Bans the key of a root that is in the bundle. This cannot fail, because [`Self::check_not_banned`] has reserved the space.
+    /// Bans the key of a root that is in the trust bundle. This cannot fail, because [`Self::check_not_banned`] has
+    /// reserved space in the list.
     pub(super) fn ban_root_key(&mut self, root: &KeyId) {
         if let Some(root) = self.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) {
             self.banned_root_keys.insert(key_of(&root.made));
@@ -35,7 +39,7 @@ impl State {
         }
     }
 
-    /// Refuses a new root of the mesh CA whose key is banned.
+    /// Rejects a new mesh CA root whose key is banned.
     pub fn check_not_banned(&self, root: &NewRoot) -> Result<(), Rejection> {
         check::room("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
         if self.is_root_key_banned(&key_of(root)) {

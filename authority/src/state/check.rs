@@ -1,4 +1,4 @@
-//! Checks that several commands share. None of them changes anything.
+//! Validation helpers that several commands share. None of them modifies the state.
 
 use crate::{
     id::{NodeId, Revision},
@@ -6,38 +6,38 @@ use crate::{
     outcome::Rejection,
 };
 
-/// Compare-and-set: the record must be as the proposer saw it.
+/// Compare-and-set check: fails if the record's revision differs from the one that the proposer read.
 pub(super) fn unchanged(what: impl Into<String>, expected: Revision, found: Revision) -> Result<(), Rejection> {
     if expected == found { Ok(()) } else { Err(Rejection::Conflict { what: what.into(), expected, found }) }
 }
 
-/// A command about a server comes from that server alone.
+/// Checks that a command about a server was proposed by that same server.
 pub(super) fn from_itself(node: NodeId, proposer: NodeId) -> Result<(), Rejection> {
     if node == proposer { Ok(()) } else { Err(Rejection::WrongProposer { node, proposer }) }
 }
 
-/// One more of something that has a bound.
+/// Checks that one more item fits within `limit`.
 pub(super) fn room(what: &str, count: usize, limit: usize) -> Result<(), Rejection> {
     if count < limit { Ok(()) } else { Err(Rejection::LimitReached { what: what.into(), limit: limit as u64 }) }
 }
 
-/// A list with a bound.
+/// Checks that `count` does not exceed `limit`.
 pub(super) fn at_most(what: &str, count: usize, limit: usize) -> Result<(), Rejection> {
     if count <= limit { Ok(()) } else { Err(Rejection::LimitReached { what: what.into(), limit: limit as u64 }) }
 }
 
-/// A text with a bound.
+/// Checks that a string is at most `bytes_max` bytes long.
 pub(super) fn text(what: &str, value: &str, bytes_max: usize) -> Result<(), Rejection> {
     if value.len() <= bytes_max {
         return Ok(());
     }
-    Err(invalid(what, format!("it has {} bytes, at most {bytes_max} are allowed", value.len())))
+    Err(invalid(what, format!("it is {} bytes long, but at most {bytes_max} are allowed", value.len())))
 }
 
-/// An encoded value with a bound.
+/// Checks that a DER value is not empty and is at most `bytes_max` bytes long.
 pub(super) fn der(what: &str, value: &Der, bytes_max: usize) -> Result<(), Rejection> {
     let bytes = value.as_bytes().len();
-    let reason = || format!("it has {bytes} bytes, 1 to {bytes_max} are allowed");
+    let reason = || format!("it is {bytes} bytes long, but only 1 to {bytes_max} are allowed");
     if (1..=bytes_max).contains(&bytes) { Ok(()) } else { Err(invalid(what, reason())) }
 }
 

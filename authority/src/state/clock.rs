@@ -1,4 +1,4 @@
-//! How far the log's time is ahead of the servers' clocks, and the command that sets it back.
+//! Records how far cluster time is ahead of the servers' clocks, and applies the command that sets cluster time back.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,17 +21,18 @@ impl State {
         Outcome::Done
     }
 
-    /// `clocks`: what a majority of all voters show.
+    /// Sets cluster time back after an erroneous forward jump. `clocks` is the time on the clocks of a majority of all
+    /// voters.
     pub(super) fn set_time_back(&mut self, change: &mut Change, clocks: Timestamp) -> Result<Outcome, Rejection> {
-        let refused = |reason: &str| Err(check::invalid(format!("setting the log's time back to {clocks}"), reason));
+        let refused = |reason: &str| Err(check::invalid(format!("setting cluster time back to {clocks}"), reason));
         if clocks >= self.now {
-            return refused("it is not ahead of the servers' clocks");
+            return refused("cluster time is not ahead of the servers' clocks");
         }
         if !is_as_recorded(&self.clock, self.now, clocks) {
-            return refused("the leader has not seen the servers' clocks so: try again in a few seconds");
+            return refused("that time does not match the servers' clocks as recorded by the leader; try again in a few seconds");
         }
         let Some(to) = self.clock.earliest(clocks).filter(|to| *to < self.now) else {
-            return refused("it did not jump past the clocks: it goes slower until they have caught up");
+            return refused("cluster time did not jump past the servers' clocks; it runs slower until they catch up");
         };
         if let Some(jump) = self.clock.jump_past(clocks) {
             self.advance_token_ends(change, jump.to, self.now.since(to));
@@ -44,7 +45,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// What was heard at a time that is still to come would count as heard just now until then.
+    /// Clamps the times at which reports were received to `now`. A timestamp in the future would make a report look
+    /// fresh until cluster time reached it.
     fn forget_what_was_heard_later(&mut self, now: Timestamp) {
         let followed = self.followed.iter().map(|(table, progress)| {
             let heard_at = progress.heard_at.min(now);

@@ -1,4 +1,4 @@
-//! The datacenter's beginning, its feature level, its switches, its CA configuration.
+//! Applies the commands that bootstrap a datacenter, raise its feature level, and halt or resume issuance.
 
 use std::sync::Arc;
 
@@ -85,7 +85,7 @@ impl State {
             return Ok(Outcome::Done);
         }
         if level < found {
-            return Err(check::invalid(format!("feature level {level}"), format!("it is {found} and never lowered")));
+            return Err(check::invalid(format!("feature level {level}"), format!("the current level is {found}, and it cannot be lowered")));
         }
         if found != expected {
             let (expected, found) = (Revision(expected.0.into()), Revision(found.0.into()));
@@ -101,7 +101,8 @@ impl State {
             change.touch(WatchKey::FeatureLevel(reached));
         }
         self.ban_tainted_roots();
-        // What the primary left out, because this datacenter would have misread it, comes when its tables are read anew.
+        // Reset the replication cursors to force a full resync. The primary omitted the records that this datacenter
+        // could not read at its old feature level.
         let anew =
             |(table, progress): (&Table, &Progress)| (*table, Progress { cursor: Cursor::default(), ..*progress });
         self.followed = self.followed.iter().map(anew).collect();
@@ -115,12 +116,12 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Whether nothing is recorded: it was halted here, or in the primary for every datacenter.
+    /// Returns whether issuance is halted, either in this datacenter or by the primary for all datacenters.
     pub fn is_halted(&self) -> bool {
         self.is_primary_halted || self.cluster.as_ref().is_some_and(|cluster| cluster.is_halted)
     }
 
-    /// In a secondary: whether the primary has halted every datacenter.
+    /// Returns whether the primary has halted issuance in all datacenters. Only set in a secondary.
     pub const fn is_primary_halted(&self) -> bool {
         self.is_primary_halted
     }
@@ -133,13 +134,13 @@ impl State {
     }
 }
 
-/// What the beginning must be: everything later relies on it.
+/// Validates the bootstrap command. All later commands rely on these invariants.
 fn check_bootstrap(change: &Change, bootstrap: &Bootstrap) -> Result<(), Rejection> {
     let Bootstrap { member, feature_level: level, server_root, .. } = bootstrap;
     bootstrap.config.validate().map_err(Rejection::BadCaConfig)?;
     if !(1..=FIRST_NODE_MAX).contains(&member.node.0) {
-        let reason = format!("it must be 1 to {FIRST_NODE_MAX}");
-        return Err(check::invalid(format!("the first server's id {}", member.node), reason));
+        let reason = format!("it must be between 1 and {FIRST_NODE_MAX}");
+        return Err(check::invalid(format!("the first server's ID {}", member.node), reason));
     }
     if *level < FeatureLevel(1) || member.supports < *level {
         let who = format!("server {}", member.name);
@@ -151,7 +152,7 @@ fn check_bootstrap(change: &Change, bootstrap: &Bootstrap) -> Result<(), Rejecti
         check::der("the server certificate", &certificate.certificate, CERTIFICATE_BYTES_MAX)?;
     }
     if let Some(request) = &member.request {
-        check::der("the request for a server certificate", &request.csr, REQUEST_BYTES_MAX)?;
+        check::der("the CSR for a server certificate", &request.csr, REQUEST_BYTES_MAX)?;
     }
     check_root(change, server_root)?;
     check_server_roots_bytes([&server_root.certificate])?;

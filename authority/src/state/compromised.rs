@@ -1,4 +1,4 @@
-//! Servers that are in other hands are recorded until everything about them is done.
+//! Tracks compromised servers until the response to the compromise is complete.
 
 use std::sync::Arc;
 
@@ -15,12 +15,13 @@ use crate::{
 };
 
 impl State {
-    /// The servers that are in other hands, and about which something is left to do.
+    /// Returns the compromised servers for which the response is still in progress.
     pub fn compromised_servers(&self) -> impl Iterator<Item = &Arc<CompromisedServer>> {
         self.compromised.values()
     }
 
-    /// Whether whoever has this server can sign under this root of the mesh CA: with an issuer of the server's, or with the root's key.
+    /// Returns whether an attacker who controls this server can sign under this mesh CA root, with either one of the
+    /// server's issuers or the root key.
     pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
         let id = root.made.id;
         if !self.is_own_datacenter(datacenter) {
@@ -29,40 +30,44 @@ impl State {
         self.issuers().any(|it| it.node == node && it.root == id) || self.had_key(node, root)
     }
 
-    /// Whether this server has had the root's key, or the credentials of the provider that holds it. The slots do not tell: the leader seals
-    /// anew after a removal, and the server's disk keeps what was sealed before.
+    /// Returns whether this server ever had access to the root key, or to the credentials of the provider that holds
+    /// it. The current sealing slots cannot answer this: the leader reseals the key after a removal, but the removed
+    /// server's disk still holds the old ciphertext.
     pub fn had_key(&self, node: NodeId, root: &Root) -> bool {
         self.was_member_since(node, root.created, root.phase_since)
     }
 
-    /// The key that waits for a company's signature, if it was sealed to this server.
+    /// Returns the key of the pending root that awaits an external CA's signature, if that key was sealed to this
+    /// server.
     pub fn requested_root_known_to(&self, node: NodeId) -> Option<KeyId> {
         let requested = self.requested_root().filter(|it| it.sealed_key.is_some());
         requested.filter(|it| self.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
     }
 
-    /// Whether the server was one at or after the entry `created`, which was not later than `at`.
+    /// Returns whether the server was a member at or after the log entry `created`. That entry was written no later
+    /// than `at`.
     fn was_member_since(&self, node: NodeId, created: Revision, at: Timestamp) -> bool {
         match (self.removed_by.get(&node), self.removed.get(&node)) {
             (Some(removal), _) => created <= *removal,
-            // Of a removal before `COMPROMISE` only the time is known. The log's time is never set back to before that level.
+            // For a removal before the `COMPROMISE` feature level, only the time is recorded. Comparing times is safe
+            // because cluster time is never set back to before that level was reached.
             (None, Some(removed)) => at <= removed.removed_at,
             (None, None) => self.members.contains_key(&node),
         }
     }
 
-    /// Refuses a server that is recorded as in other hands: each new issuer of its would be good until the leader has revoked it.
+    /// Rejects a new issuer for a compromised server. Such an issuer would be valid until the leader revoked it.
     pub fn check_may_have_issuer(&self, datacenter: &Name, node: NodeId) -> Result<(), Rejection> {
         if self.compromised.contains_key(&(datacenter.clone(), node)) {
             let reason = format!(
-                "an operator has revoked the server: `carrack members remove {node}` in {datacenter} removes it"
+                "an operator has revoked the server; run `carrack members remove {node}` in {datacenter} to remove it"
             );
             return Err(check::invalid(format!("an issuer for server {node} of {datacenter}"), reason));
         }
         Ok(())
     }
 
-    /// Whether a server that is recorded as in other hands can sign under this root.
+    /// Returns whether any server that is recorded as compromised can sign under this root.
     pub(super) fn is_in_other_hands(&self, root: &Root) -> bool {
         self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))
     }
@@ -78,13 +83,13 @@ impl State {
         node: NodeId,
         reason: &str,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a server that is in other hands")?;
+        self.only_in_primary("the list of compromised servers")?;
         check::text("the reason", reason, REASON_BYTES_MAX)?;
         let key = (datacenter.clone(), node);
         if self.compromised.contains_key(&key) {
             return Ok(Outcome::Done);
         }
-        check::room("servers in other hands", self.compromised.len(), COMPROMISED_MAX)?;
+        check::room("compromised servers", self.compromised.len(), COMPROMISED_MAX)?;
         let own_name = || {
             let member = self.members.get(&node).map(|member| member.name.clone());
             member.or_else(|| self.removed.get(&node).map(|removed| removed.name.clone()))
@@ -112,7 +117,7 @@ impl State {
         let key = (datacenter.clone(), node);
         let Some(server) = self.compromised.get(&key) else { return Ok(Outcome::Done) };
         if respond(self, server) != Response::Close {
-            return Err(check::invalid(format!("server {node} of {datacenter}"), "something about it is left to do"));
+            return Err(check::invalid(format!("closing the compromise report for server {node} of {datacenter}"), "the response to the compromise is not complete yet"));
         }
         self.compromised.remove(&key);
         change.touch(WatchKey::Rotation);

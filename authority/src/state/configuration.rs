@@ -1,4 +1,5 @@
-//! The CA configuration with the schedule of rotations: compared and set as a whole, together with the rotation that it means.
+//! Applies changes to the CA configuration and the rotation schedule. Both are updated in one compare-and-set
+//! operation, which also starts any root rotation that the change requires.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,8 @@ use crate::{
 };
 
 impl State {
-    /// The time from one activation to the next rotation; `None`: an operator begins each.
+    /// Returns the interval between a root's activation and the next scheduled rotation, or `None` if rotations are
+    /// only started manually.
     pub const fn rotation_period(&self) -> Option<Duration> {
         self.rotation_period
     }
@@ -33,12 +35,13 @@ impl State {
         if self.rotation_period != period {
             self.rotation_period = period;
             change.touch(WatchKey::Rotation);
-            // It is a key of the configuration, which is compared and set as a whole.
+            // `RotationPeriod` is part of the CA configuration, which has a single revision for compare-and-set.
             self.touch_ca_config(change);
         }
     }
 
-    /// The keys with which the configuration was written, while they say what holds.
+    /// Returns the configuration keys as the client wrote them, or `None` if they no longer match the effective
+    /// configuration.
     pub fn written_ca_config(&self) -> Option<&str> {
         let written = self.written_config.as_ref()?;
         let holds = written.config == self.config.config && written.rotation_period == self.rotation_period;
@@ -48,7 +51,7 @@ impl State {
     pub(super) fn describe_ca_config(&mut self, expected: Revision, keys: &str) -> Result<Outcome, Rejection> {
         self.only_in_primary("the CA configuration")?;
         check::unchanged("CA configuration", expected, self.config.modified)?;
-        check::text("keys of the CA configuration", keys, WRITTEN_BYTES_MAX)?;
+        check::text("the submitted text of the CA configuration", keys, WRITTEN_BYTES_MAX)?;
         let (config, rotation_period) = (self.config.config, self.rotation_period);
         self.written_config = Some(Arc::new(WrittenCaConfig { keys: keys.into(), config, rotation_period }));
         Ok(Outcome::Done)
@@ -76,8 +79,8 @@ impl State {
         check_rotation_period(period, config.leaf_ttl)?;
         let kind = rotation.map_or(self.config.config.key_kind, |request| request.wanted.key_kind());
         if config.key_kind != kind {
-            let reason = format!("it has no rotation to a root of that kind: the root's is {kind}");
-            return Err(check::invalid(format!("the kind of key {}", config.key_kind), reason));
+            let reason = format!("the root's key type is {kind}, and the change includes no rotation to a root of the requested type");
+            return Err(check::invalid(format!("key type {}", config.key_kind), reason));
         }
         if let Some(request) = rotation {
             self.start_rotation(change, request)?;
@@ -94,7 +97,7 @@ impl State {
         }
     }
 
-    /// `PrivateKeyType` is the kind of the root that is active, or that is rotated to.
+    /// Sets `PrivateKeyType`, which tracks the key type of the active root or of the root being rotated to.
     pub(super) fn put_key_kind(&mut self, change: &mut Change, key_kind: KeyKind) {
         self.put_ca_config(change, CaConfig { key_kind, ..self.config.config });
     }
@@ -107,9 +110,9 @@ fn check_rotation_period(period: Option<Duration>, leaf_ttl: Duration) -> Result
         return Ok(());
     }
     let bound = match period < least {
-        true => format!("too short: it is at least {} ({ROTATION_PERIOD_LEAVES_MIN} * LeafCertTTL)", span(least)),
-        false => format!("too long: it is at most {}", span(ROTATION_PERIOD_MAX)),
+        true => format!("too short: the minimum is {} ({ROTATION_PERIOD_LEAVES_MIN} * LeafCertTTL)", span(least)),
+        false => format!("too long: the maximum is {}", span(ROTATION_PERIOD_MAX)),
     };
-    let reason = format!("that is {bound}; give another one, or none with `carrack ca schedule off`");
+    let reason = format!("it is {bound}; choose another period, or disable scheduled rotation with `carrack ca schedule off`");
     Err(check::invalid(format!("a RotationPeriod of {}", span(period)), reason))
 }

@@ -1,4 +1,5 @@
-//! CA providers outside of the servers, and the root that waits for a company's signature: both are the primary's.
+//! Stores external CA providers and the pending root that awaits an external CA's signature. Both exist only in the
+//! primary datacenter.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,21 +12,21 @@ use crate::{
     root::PROVIDER_BYTES_MAX,
 };
 
-/// A provider is written before the rotation that leads to it begins, and is kept for so long without one.
+/// How long an unused provider is retained. A provider is written before the rotation to it starts, so it needs this
+/// grace period.
 const KEPT_UNUSED: Duration = Duration::from_secs(3600);
 
 impl State {
-    /// The CA providers outside of the servers, by their ids.
+    /// Returns the external CA providers, ordered by ID.
     pub fn outside_providers(&self) -> impl Iterator<Item = &Arc<OutsideProvider>> {
         self.outside_providers.values()
     }
 
-    /// One of them.
     pub fn outside_provider(&self, id: &str) -> Option<&Arc<OutsideProvider>> {
         self.outside_providers.get(id)
     }
 
-    /// The root that waits for its certificate.
+    /// Returns the pending root, whose CSR awaits an external CA's signature.
     pub const fn requested_root(&self) -> Option<&Arc<RequestedRoot>> {
         self.requested_root.as_ref()
     }
@@ -46,14 +47,14 @@ impl State {
             return Ok(Outcome::Done);
         }
         check::unchanged(what(), expected, provider.modified)?;
-        check::text("CA provider", &provider.id, PROVIDER_BYTES_MAX)?;
-        check::text("kind of a CA provider", &provider.kind, PROVIDER_BYTES_MAX)?;
-        check::text("place of a CA provider", &provider.place, PLACE_BYTES_MAX)?;
+        check::text("CA provider ID", &provider.id, PROVIDER_BYTES_MAX)?;
+        check::text("CA provider type", &provider.kind, PROVIDER_BYTES_MAX)?;
+        check::text("CA provider location", &provider.place, PLACE_BYTES_MAX)?;
         check_sealed_key(&provider.settings)?;
         self.check_recipients(&provider.settings)?;
         match former {
             Some(former) if former.kind != provider.kind => {
-                return Err(check::invalid(what(), format!("it is a `{}` for good", former.kind)));
+                return Err(check::invalid(what(), format!("its type is `{}` and cannot be changed", former.kind)));
             }
             Some(_) => {}
             None => {
@@ -67,7 +68,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Forgets the providers that hold no root, and to which no rotation leads.
+    /// Removes providers that hold no root and are not the target of a rotation or a pending root, once their grace
+    /// period has passed.
     pub(super) fn forget_unused_providers(&mut self, change: &mut Change) {
         let to_make = self.rotation.as_ref().and_then(|rotation| rotation.to_make.as_ref()).map(|(id, _)| id);
         let requested = self.requested_root.as_ref().map(|requested| &requested.provider);
@@ -100,12 +102,12 @@ impl State {
         if former.as_deref() == Some(&requested) {
             return Ok(Outcome::Done);
         }
-        check::unchanged("the request for a root's certificate", expected, requested.modified)?;
+        check::unchanged("the pending root CSR", expected, requested.modified)?;
         if former.is_some_and(|former| former.key != requested.key || former.csr != requested.csr) {
-            return Err(Rejection::AlreadyExists { what: "a request for a root's certificate".into() });
+            return Err(Rejection::AlreadyExists { what: "a pending root CSR".into() });
         }
-        check::text("CA provider", &requested.provider, PROVIDER_BYTES_MAX)?;
-        check::der("the request for a root's certificate", &requested.csr, REQUEST_BYTES_MAX)?;
+        check::text("CA provider ID", &requested.provider, PROVIDER_BYTES_MAX)?;
+        check::der("the root CSR", &requested.csr, REQUEST_BYTES_MAX)?;
         if let Some(sealed) = &requested.sealed_key {
             check_sealed_key(sealed)?;
             self.check_recipients(sealed)?;

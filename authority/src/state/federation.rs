@@ -1,5 +1,5 @@
-//! What the primary records of the other datacenters: the tokens with which they join, who they are, the issuers that were signed for
-//! them; and what a secondary records of the primary when it begins.
+//! Applies federation commands. The primary records the other datacenters, the tokens that they join with and the
+//! issuers signed for them. A secondary records its primary at bootstrap.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,17 +26,17 @@ use crate::{
 };
 
 impl State {
-    /// The other datacenters, by name.
+    /// Returns the other datacenters, ordered by name.
     pub fn datacenters(&self) -> impl Iterator<Item = &Arc<Datacenter>> {
         self.datacenters.values()
     }
 
-    /// Another datacenter.
+    /// Returns another datacenter by name.
     pub fn datacenter(&self, name: &Name) -> Option<&Arc<Datacenter>> {
         self.datacenters.get(name)
     }
 
-    /// This datacenter, as the others know it; `None` before it has begun.
+    /// Returns the record that describes this datacenter to the others, or `None` before bootstrap.
     pub fn own_datacenter(&self) -> Option<Datacenter> {
         let cluster = self.cluster.as_ref()?;
         let wan = self.members.values().filter_map(|member| member.addresses.wan.clone());
@@ -54,61 +54,61 @@ impl State {
         Some(own)
     }
 
-    /// The servers of this datacenter, as the others know them.
+    /// Returns this datacenter's server list in the form that is reported to other datacenters.
     pub fn own_servers(&self) -> KnownServers {
         KnownServers { present: self.members.keys().copied().collect(), next: NodeId(self.next_node) }
     }
 
-    /// The servers of another datacenter, if it has told.
+    /// Returns another datacenter's server list, or `None` if it has not reported one.
     pub fn servers_of(&self, datacenter: &Name) -> Option<&KnownServers> {
         self.servers_of.get(datacenter)
     }
 
-    /// Whether another datacenter has told that it has this server: nothing is signed for one that was invented or removed.
+    /// Returns whether another datacenter has reported this server as a member. The primary signs nothing for a made-up
+    /// or removed server.
     pub fn has_told_of(&self, datacenter: &Name, node: NodeId) -> bool {
         self.servers_of(datacenter).is_some_and(|servers| servers.present.contains(&node))
     }
 
-    /// The name of the primary, in a secondary.
+    /// Returns the name of the primary datacenter, or `None` if this datacenter is the primary.
     pub const fn primary(&self) -> Option<&Name> {
         self.primary.as_ref()
     }
 
-    /// The federation token with this digest.
+    /// Returns the federation token whose secret has this digest.
     pub fn federation_token(&self, secret: &Digest) -> Option<&FederationToken> {
         self.federation_tokens.get(secret)
     }
 
-    /// The issuers that were signed for other datacenters and have not expired, by id.
+    /// Returns the unexpired issuers that were signed for other datacenters, ordered by ID.
     pub fn remote_issuers(&self) -> impl Iterator<Item = &Arc<RemoteIssuer>> {
         self.remote_issuers.values()
     }
 
-    /// One of them.
     pub fn remote_issuer(&self, id: &KeyId) -> Option<&Arc<RemoteIssuer>> {
         self.remote_issuers.get(id)
     }
 
-    /// In a secondary: how far a table of the primary is followed.
+    /// Returns a secondary's replication progress for one of the primary's tables.
     pub fn progress(&self, table: Table) -> Progress {
         self.followed.get(&table).copied().unwrap_or_default()
     }
 
-    /// Whether a token is not to be honoured, because it holds everywhere and this secondary has not heard for longer than
-    /// `staleness_max` whether the primary still has it; `None`: however long that is.
+    /// Returns whether a secondary must reject a global token because its token table was last in sync with the primary
+    /// more than `staleness_max` ago. With `None`, tokens never become stale.
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
         let is_followed = self.primary.is_some() && !token.is_local;
         is_followed && staleness_max.is_some_and(|most| now.since(self.progress(Table::Tokens).heard_at) > most)
     }
 
-    /// Whether nobody here knows if issuing is halted, because this secondary has not heard for longer than `staleness_max` whether the
-    /// primary has halted every datacenter; `None`: it goes on however long that is. One that never heard it knows as little.
+    /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
+    /// last in sync more than `staleness_max` ago, or never. With `None`, the secondary keeps issuing indefinitely.
     pub fn is_halt_unknown(&self, now: Timestamp, staleness_max: Option<Duration>) -> bool {
         let is_followed = self.primary.is_some();
         is_followed && staleness_max.is_some_and(|most| now.since(self.progress(Table::Ca).heard_at) > most)
     }
 
-    /// The revision of the last change of a table that other datacenters follow.
+    /// Returns the revision of the last change to a table that is replicated to other datacenters.
     pub fn table_revision(&self, table: Table) -> Revision {
         match table {
             Table::Policies => self.histories.policies.last(),
@@ -121,7 +121,7 @@ impl State {
         }
     }
 
-    /// Refuses in a secondary what holds in every datacenter.
+    /// Rejects a write to global data if this datacenter is a secondary.
     pub fn only_in_primary(&self, what: &str) -> Result<(), Rejection> {
         match self.primary() {
             Some(primary) => Err(Rejection::InSecondary { what: what.into(), primary: primary.clone() }),
@@ -129,7 +129,7 @@ impl State {
         }
     }
 
-    /// Remembers a change for those who follow the table.
+    /// Adds a change to the table's history, from which secondaries replicate.
     pub(super) fn note_for_secondaries(&mut self, change: &Change, table: Table, key: Uuid) {
         if let Some(history) = self.histories.of_mut(table) {
             history.note(change.revision(), key);
@@ -162,8 +162,8 @@ impl State {
         check::room("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(FEDERATION_TOKEN_TTL_MAX) {
             let days = FEDERATION_TOKEN_TTL_MAX.as_secs() / 86_400;
-            let reason = format!("it must be within {days} days after {}", change.now);
-            return Err(check::invalid(format!("the federation token's end {}", token.expires_at), reason));
+            let reason = format!("it must be in the future and at most {days} days after {}", change.now);
+            return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
         }
         self.check_free_name(&token.datacenter)?;
         self.forget_used_federation_token();
@@ -174,7 +174,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Used tokens are kept for lost replies, but no more of them than of unused ones.
+    /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
+    /// are kept so that a datacenter can retry its join after a lost response.
     fn forget_used_federation_token(&mut self) {
         if self.federation_tokens.len() < 2 * FEDERATION_TOKENS_MAX {
             return;
@@ -202,18 +203,18 @@ impl State {
         let refused = |reason: String| Rejection::FederationTokenRefused { reason };
         let facts = &admit.facts;
         let token = self.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
-        let token = token.ok_or_else(|| refused("it is unknown or has ended".into()))?;
+        let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
         if token.datacenter != facts.name {
             let (wanted, found) = (&token.datacenter, &facts.name);
-            return Err(refused(format!("it is for the datacenter `{wanted}`, not for `{found}`")));
+            return Err(refused(format!("it was created for datacenter `{wanted}`, not for `{found}`")));
         }
         match token.consumed {
             Some(cluster) if cluster == facts.cluster && !self.supports(RIGHTS) => {
                 return self.announce_datacenter(change, facts);
             }
             Some(cluster) if cluster == facts.cluster => return self.admitted_datacenter_again(facts),
-            // Who has seen the token learns nothing of who has used it.
-            Some(_) => return Err(refused("it was used already, by another cluster".into())),
+            // Do not reveal which cluster used the token to a caller that may only have obtained a copy of it.
+            Some(_) => return Err(refused("it was already used by another cluster".into())),
             None => {}
         }
         check_facts(facts)?;
@@ -239,21 +240,22 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The same datacenter asks again: its answer was lost. It is known by the keys of its server CA, as a server and an agent are by
-    /// theirs; whoever shows others has only seen the token.
+    /// Handles a datacenter that retries its join after a lost response. The datacenter is identified by its server CA
+    /// roots, just as servers and agents are identified by their keys. A caller that presents other roots only has a
+    /// copy of the token.
     fn admitted_datacenter_again(&self, facts: &DatacenterFacts) -> Result<Outcome, Rejection> {
         let found = self.datacenters.get(&facts.name).filter(|found| found.cluster == facts.cluster);
         if found.is_some_and(|found| found.server_roots == facts.server_roots) {
             return Ok(Outcome::Done);
         }
-        let reason = "it was used already, by servers with other keys".into();
+        let reason = "it was already used by servers with different keys".into();
         Err(Rejection::FederationTokenRefused { reason })
     }
 
     fn check_free_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
         let is_own = self.cluster.as_ref().is_some_and(|own| own.id == *cluster);
         if is_own || self.datacenters.values().any(|other| other.cluster == *cluster) {
-            return Err(Rejection::AlreadyExists { what: format!("a datacenter with the cluster {cluster}") });
+            return Err(Rejection::AlreadyExists { what: format!("a datacenter with cluster ID {cluster}") });
         }
         Ok(())
     }
@@ -277,7 +279,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// A datacenter that may say something of itself.
+    /// Returns the record of a datacenter that sends a report about itself. Fails unless its name and cluster ID match
+    /// the record.
     pub(super) fn announcing_datacenter(&self, name: &Name, cluster: &Uuid) -> Result<Arc<Datacenter>, Rejection> {
         self.only_in_primary("a datacenter")?;
         let found = self.datacenters.get(name).cloned();
@@ -285,8 +288,8 @@ impl State {
         if found.cluster == *cluster {
             return Ok(found);
         }
-        let what = format!("the datacenter `{name}` with the cluster {cluster}");
-        Err(check::invalid(what, "the recorded one has another cluster"))
+        let what = format!("the datacenter `{name}` with cluster ID {cluster}");
+        Err(check::invalid(what, "that name is registered with a different cluster ID"))
     }
 
     pub(super) fn announce_servers_of(
@@ -302,9 +305,9 @@ impl State {
         if let Some(found) = found.filter(|found| servers.next.0 > found.next.0.saturating_add(SERVERS_AT_ONCE_MAX)) {
             let (known, told) = (found.next, servers.next);
             let reason = format!(
-                "its next id {told} is far above {known}, which was told last: at most {SERVERS_AT_ONCE_MAX} servers may have joined since"
+                "its next server ID {told} is too far above the previously reported {known}; at most {SERVERS_AT_ONCE_MAX} servers can join between two reports"
             );
-            return Err(check::invalid(format!("what datacenter `{name}` says of its servers"), reason));
+            return Err(check::invalid(format!("the server list reported by datacenter `{name}`"), reason));
         }
         let servers = found.map_or_else(|| servers.clone(), |found| found.with(servers));
         if found != Some(&servers) {
@@ -333,7 +336,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// With a root that leaves the bundle go the records of what it has signed for others.
+    /// Removes the records of other datacenters' issuers under a root that is leaving the trust bundle.
     pub(super) fn forget_remote_issuers_under(&mut self, change: &mut Change, root: &KeyId) {
         let gone: Vec<KeyId> = self.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
         if !gone.is_empty() {
@@ -366,7 +369,7 @@ impl State {
         if !self.has_told_of(&issuer.datacenter, issuer.node) {
             let (node, datacenter) = (issuer.node, &issuer.datacenter);
             return Err(check::not_found(format!(
-                "server {node} among those that the datacenter `{datacenter}` has told of"
+                "server {node} in the server list reported by datacenter `{datacenter}`"
             )));
         }
         if self.issuers.contains_key(&issuer.id) || self.issuer_requests.values().any(|other| other.key == issuer.id) {
@@ -375,8 +378,8 @@ impl State {
         let of_datacenter = self.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
         let (all, own) =
             of_datacenter.fold((0, 0), |(all, own), other| (all + 1, own + usize::from(other.node == issuer.node)));
-        check::room("unexpired issuers of a datacenter", all, REMOTE_ISSUERS_MAX)?;
-        check::room("unexpired issuers of a server of a datacenter", own, REMOTE_ISSUERS_PER_SERVER_MAX)?;
+        check::room("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
+        check::room("unexpired issuers of one server in another datacenter", own, REMOTE_ISSUERS_PER_SERVER_MAX)?;
         check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = self.signing_root(&issuer.root)?;
         self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
@@ -403,14 +406,14 @@ impl State {
     }
 }
 
-/// The primary, as a secondary records it when it begins.
+/// Validates the record of the primary that a secondary stores at bootstrap.
 pub(super) fn check_primary(primary: &Datacenter, own: &Name, own_cluster: &Uuid) -> Result<(), Rejection> {
-    let what = || format!("the primary `{}`", primary.name);
+    let what = || format!("the primary datacenter `{}`", primary.name);
     if primary.name == *own || primary.cluster == *own_cluster {
-        return Err(check::invalid(what(), "it is this datacenter itself"));
+        return Err(check::invalid(what(), "it has the same name or cluster ID as this datacenter"));
     }
     if !primary.is_primary {
-        return Err(check::invalid(what(), "it is a secondary itself"));
+        return Err(check::invalid(what(), "it is a secondary datacenter"));
     }
     check_known_by(&primary.server_roots, &primary.wan_addresses)
 }
@@ -419,28 +422,29 @@ pub(super) fn check_facts(facts: &DatacenterFacts) -> Result<(), Rejection> {
     check_known_by(&facts.server_roots, &facts.wan_addresses)
 }
 
-/// What a datacenter says of its servers.
+/// Validates the server list that a datacenter reports.
 pub(super) fn check_servers(datacenter: &Name, servers: &KnownServers) -> Result<(), Rejection> {
-    let what = || format!("what datacenter `{datacenter}` says of its servers");
+    let what = || format!("the server list reported by datacenter `{datacenter}`");
     servers.fault().map_or(Ok(()), |fault| Err(check::invalid(what(), fault)))
 }
 
-/// How a datacenter's servers are known and reached.
+/// Validates the server CA roots that authenticate a datacenter's servers, and the WAN addresses of those servers.
 pub(super) fn check_known_by(server_roots: &[Der], wan_addresses: &[String]) -> Result<(), Rejection> {
     if server_roots.is_empty() {
-        return Err(check::invalid("the server CA of the datacenter", "it has no root"));
+        return Err(check::invalid("the datacenter's server CA", "it has no root"));
     }
     check::at_most("roots of a server CA", server_roots.len(), ROOTS_MAX)?;
     for root in server_roots {
-        check::der("a root of the server CA", root, CERTIFICATE_BYTES_MAX)?;
+        check::der("a server CA root", root, CERTIFICATE_BYTES_MAX)?;
     }
     check_server_roots_bytes(server_roots)?;
-    check::at_most("addresses of a datacenter", wan_addresses.len(), WAN_ADDRESSES_MAX)?;
+    check::at_most("WAN addresses of a datacenter", wan_addresses.len(), WAN_ADDRESSES_MAX)?;
     wan_addresses.iter().try_for_each(|address| check::text("WAN address", address, ADDRESS_BYTES_MAX))
 }
 
-/// The bytes of all roots of one server CA: what exceeds them the other datacenters would refuse for ever.
+/// Checks the total size of a server CA's roots. Other datacenters would permanently reject roots that exceed the
+/// limit.
 pub(super) fn check_server_roots_bytes<'a>(roots: impl IntoIterator<Item = &'a Der>) -> Result<(), Rejection> {
     let bytes = roots.into_iter().map(|root| root.as_bytes().len()).sum();
-    check::at_most("bytes of the roots of a datacenter's server CA", bytes, SERVER_ROOTS_BYTES_MAX)
+    check::at_most("bytes in a datacenter's server CA roots", bytes, SERVER_ROOTS_BYTES_MAX)
 }

@@ -1,11 +1,14 @@
-//! Which commands make the state larger for good. Where disks are nearly full they are refused, and the others go on.
+//! Classifies the commands that permanently grow the state. When disks are nearly full, these commands are rejected and
+//! all others are still accepted.
 
 use super::State;
 use crate::{command::Command, id::Revision};
 
 impl State {
-    /// Whether a command adds a leaf, or something else that stays until it is deleted. One that replaces a record needs room until the next
-    /// snapshot alone, and may be what takes a permission away. Servers, their certificates, issuers and roots always go on.
+    /// Returns whether a command adds a leaf record or another record that persists until it is deleted.
+    ///
+    /// Replacing a record does not count: it only needs space until the next snapshot, and it may be the way to revoke
+    /// a permission. Commands for servers, server certificates, issuers and roots never count.
     pub fn adds_record(&self, command: &Command) -> bool {
         let is_new = |expected: &Revision| *expected == Revision::default();
         match command {

@@ -1,4 +1,5 @@
-//! Intentions are written, each row by itself or a whole destination at once, and how their readers are woken: per destination.
+//! Applies commands that write a single intention or all intentions of a destination. Watchers are notified per
+//! destination.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,16 +16,15 @@ use crate::{
     spiffe::Name,
 };
 
-/// What is said of intentions where only the primary may write them.
+/// Subject of the error that a secondary returns for a write to intentions.
 const WHAT: &str = "an intention";
 
 impl State {
-    /// The intentions.
     pub const fn intentions(&self) -> &Intentions {
         &self.intentions
     }
 
-    /// The entry that changed the intentions of exactly this destination last; zero: it has none.
+    /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
     pub fn destination_revision(&self, destination: &Party) -> Revision {
         match self.intentions.has_destination(destination) {
             true => self.modified_under_name(&WatchKey::intentions_of(destination)),
@@ -32,13 +32,13 @@ impl State {
         }
     }
 
-    /// The entry that changed a destination last under exactly the name that the key is of.
+    /// Returns the revision of the last change to the destination with exactly the name that `key` was derived from.
     pub(super) fn modified_under_name(&self, key: &WatchKey) -> Revision {
         let own = self.modified.get(key).copied();
         own.unwrap_or_else(|| self.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())
     }
 
-    /// The entry that changed last which intentions a connection to this service may meet.
+    /// Returns the revision of the last change to any intention that can match a connection to this service.
     pub fn match_revision(&self, destination: &Name) -> Revision {
         WatchKey::intentions_matching(destination).iter().map(|key| self.modified(key)).max().unwrap_or_default()
     }
@@ -51,7 +51,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.only_in_primary(WHAT)?;
         let mut intention = intention.clone();
-        // What a JWT must say, a destination says: a row that comes by itself is no way around it.
+        // JWT requirements belong to the destination. Copy them so that writing a single intention cannot bypass them.
         if let Some(other) = self.intentions.of_destination(&intention.destination).next() {
             intention.jwt.clone_from(&other.jwt);
         }
@@ -109,7 +109,7 @@ impl State {
             self.check_ends_of(intention)?;
             self.check_intention(change, intention)?;
         }
-        // In this order the destination is never without any.
+        // Write before deleting, so that the destination is never left without intentions.
         for intention in put {
             self.write_intention(change, intention);
         }
@@ -120,13 +120,14 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Refuses an intention with an end that cannot be.
+    /// Rejects an intention whose source or destination is invalid.
     fn check_ends_of(&self, intention: &Intention) -> Result<(), Rejection> {
         self.check_full_id(&intention.source)?;
         self.check_namespaces_of([&intention.destination, &intention.source])
     }
 
-    /// A full ID names a service account of our own trust domain, or any identity of a federated one.
+    /// Checks a source that is a full SPIFFE ID. It must name a service account in the local trust domain, or any
+    /// identity in a federated trust domain.
     fn check_full_id(&self, source: &Party) -> Result<(), Rejection> {
         let (Some(id), Some(cluster)) = (source.full_id(), self.cluster()) else { return Ok(()) };
         let (theirs, ours) = (id.trust_domain(), &cluster.trust_domain);
@@ -139,14 +140,14 @@ impl State {
             return self.require(FOREIGN_SOURCES);
         } else {
             format!(
-                "its certificates would be of another trust domain: this one is {ours}, and {theirs} is not federated; run \
-                 `carrack bundle federate` or `carrack bundle set` first"
+                "it belongs to trust domain {theirs}, which is not federated with this one ({ours}); run `carrack bundle federate` or `carrack bundle set` first"
             )
         };
         Err(check::invalid(format!("the source {id}"), reason))
     }
 
-    /// Keeps the order in which the sources of a destination were written: Terraform compares it with its own.
+    /// Stores the order in which a destination's sources were written, because Terraform compares it with its
+    /// configuration.
     fn keep_order(&mut self, destination: &Party, written: &[Intention]) {
         let sources = |rows: &[&Intention]| -> Arc<[Party]> { rows.iter().map(|row| row.source.clone()).collect() };
         let mut rows: Vec<&Intention> = written.iter().collect();
@@ -159,7 +160,8 @@ impl State {
         }
     }
 
-    /// The order in which the sources of a destination were written, if it is another one than that of their names.
+    /// Returns the order in which a destination's sources were written. The slice is empty if that is the order of
+    /// their names.
     pub fn source_order(&self, destination: &Party) -> &[Party] {
         self.source_orders.get(destination).map(|order| &**order).unwrap_or_default()
     }
@@ -179,7 +181,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The intention as it would be there, with the times and revisions of the one before; `None` if that is the same.
+    /// Returns the intention with the timestamps and revisions of the stored version, or `None` if the write would
+    /// change nothing.
     fn with_former(&self, change: &Change, intention: &Intention) -> Option<Intention> {
         let former = self.intentions.exact(&intention.destination, &intention.source);
         let mut intention = intention.clone();
@@ -195,7 +198,7 @@ impl State {
         expected.map_or(Ok(()), |expected| check::unchanged(what(), expected, found))
     }
 
-    /// Everything that could be wrong with a row that is about to be written.
+    /// Validates an intention before it is written.
     fn check_intention(&self, change: &Change, intention: &Intention) -> Result<(), Rejection> {
         let key = intention.key();
         if intention.modified == Revision::default() {
@@ -211,12 +214,12 @@ impl State {
         check_intention_form(intention)
     }
 
-    /// Agents are told all that is about a destination at once.
+    /// Checks the total size of a destination's intentions, which are sent to agents in a single message.
     fn check_room_at_destination(&self, intention: &Intention) -> Result<(), Rejection> {
         let former = self.intentions.exact(&intention.destination, &intention.source);
         let others = self.intentions.bytes_of_destination(&intention.destination);
         let others = others - former.map_or(0, |former| former.bytes());
-        check::at_most("bytes of the intentions of one destination", others + intention.bytes(), DESTINATION_BYTES_MAX)
+        check::at_most("bytes in the intentions of one destination", others + intention.bytes(), DESTINATION_BYTES_MAX)
     }
 
     fn write_intention(&mut self, change: &mut Change, mut intention: Intention) {
@@ -247,7 +250,8 @@ impl State {
         self.touch_intentions_of(change, &destination);
     }
 
-    /// A destination's revision is kept for as long as it has intentions: names that come and go leave nothing behind.
+    /// Notifies a destination's watchers and updates its revision. The revision is kept only while the destination has
+    /// intentions, so short-lived names do not leak memory.
     fn touch_intentions_of(&mut self, change: &mut Change, destination: &Party) {
         let key = WatchKey::intentions_of(destination);
         change.touch(WatchKey::Intentions);
@@ -268,7 +272,7 @@ impl State {
         }
     }
 
-    /// What a snapshot does not have.
+    /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
     pub(super) fn note_capitals(&mut self) {
         for destination in self.intentions.with_capitals() {
             let modified = self.modified_under_name(&WatchKey::intentions_of(destination));
@@ -278,7 +282,8 @@ impl State {
     }
 
     pub(super) fn check_followed_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {
-        // Those that the primary has deleted meanwhile may still be here while its table is read anew.
+        // Allow twice the limit: during a full resync, intentions that the primary has deleted may still be present
+        // here.
         let new = put.iter().filter(|intention| self.intentions.of_key(intention.key()).is_none()).count();
         check::at_most("intentions", self.intentions.count() + new, 2 * INTENTIONS_MAX)?;
         put.iter().try_for_each(check_intention_form)
@@ -298,7 +303,7 @@ impl State {
             let here = here.take_while(|key| page.contains(key.0));
             gone.extend(here.filter(|key| !heard.contains(key)));
         }
-        // In this order a destination that changes is never without any.
+        // Write before deleting, so that a changing destination is never left without intentions.
         for heard in put {
             self.follow_intention(change, heard);
         }
@@ -316,7 +321,8 @@ impl State {
             return;
         }
         intention.modified = change.revision();
-        // An ID has one owner in the primary: whoever has it here is another one there, or gone, and a later change says so.
+        // IDs are unique in the primary. A local intention with this ID has therefore been changed or deleted there,
+        // and a later update will reflect that.
         let owner = intention.legacy_id.and_then(|id| self.intentions.of_legacy_id(id));
         if let Some(other) = owner.map(|owner| owner.key()).filter(|owner| *owner != intention.key()) {
             self.drop_intention(change, other);
@@ -329,7 +335,8 @@ fn what(intention: &Intention) -> String {
     format!("the intention `{}` => `{}`", intention.source, intention.destination)
 }
 
-/// The bounds and the form of an intention, which hold wherever it was written. Its expressions were compiled by whoever proposed it.
+/// Checks an intention's structure and size limits, for both local writes and replicated intentions. The proposer has
+/// already compiled its regular expressions.
 pub(super) fn check_intention_form(intention: &Intention) -> Result<(), Rejection> {
     if let Effect::Permissions(permissions) = &intention.effect {
         if permissions.is_empty() {
@@ -343,22 +350,22 @@ pub(super) fn check_intention_form(intention: &Intention) -> Result<(), Rejectio
     bounds::check(intention).map_err(|error| check::invalid(what(intention), error.to_string()))
 }
 
-/// What must hold among the rows of a destination that is written as a whole.
+/// Validates a destination's complete set of intentions as a whole.
 fn check_whole(destination: &Party, intentions: &[Intention]) -> Result<(), Rejection> {
     let wrong = |reason: &str| Err(check::invalid(format!("the destination `{destination}`"), reason));
     if intentions.is_empty() {
         return wrong("At least one source is required");
     }
     if intentions.iter().any(|intention| intention.destination != *destination) {
-        return wrong("one of them is of another destination");
+        return wrong("one of its intentions names a different destination");
     }
     let bytes = intentions.iter().map(Intention::bytes).sum();
-    check::at_most("bytes of a whole destination", bytes, SERVICE_INTENTIONS_BYTES_MAX)?;
+    check::at_most("bytes in a destination's complete set of intentions", bytes, SERVICE_INTENTIONS_BYTES_MAX)?;
     let sources: BTreeSet<&Party> = intentions.iter().map(|intention| &intention.source).collect();
     let ids = intentions.iter().filter_map(|intention| intention.legacy_id);
     let distinct: BTreeSet<_> = ids.clone().collect();
     if sources.len() != intentions.len() || distinct.len() != ids.count() {
-        return wrong("a source or an ID is there more than once");
+        return wrong("a source or an ID appears more than once");
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The decision whether a signed leaf is recorded and so may be released.
+//! Decides whether a signed leaf certificate is recorded in the issuance log. A server releases a certificate only
+//! after it has been recorded.
 
 use std::collections::BTreeSet;
 
@@ -39,9 +40,9 @@ impl State {
             return Err(Rejection::Halted);
         }
         if self.clock.is_too_far_ahead() {
-            return Err(dates(issuance, "the log's time is more than a day ahead of the servers' clocks"));
+            return Err(dates(issuance, "cluster time is more than a day ahead of the servers' clocks"));
         }
-        check::room("unexpired issuances", self.issuances.unexpired(), ISSUANCES_MAX)?;
+        check::room("unexpired certificates", self.issuances.unexpired(), ISSUANCES_MAX)?;
         check_serial(&issuance.serial)?;
         check_holder(proposer, &issuance.holder)?;
         self.check_issuer(proposer, issuance)?;
@@ -52,7 +53,8 @@ impl State {
             check_share(&issuance.grant, self.issuances.count_of_grant(&issuance.grant))?;
         }
         let sequence = self.issuances.append(change.index, change.now, issuance, names);
-        // Its serial was revoked before it was recorded: a server that restores a snapshot counts it so, too.
+        // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
+        // would.
         if self.revocations.of_serial(&issuance.serial).is_some() {
             self.issuances.note_revoked(&issuance.serial);
         }
@@ -75,40 +77,41 @@ impl State {
 
     fn check_issuer(&self, proposer: NodeId, issuance: &Issuance) -> Result<(), Rejection> {
         let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
-        let issuer = self.issuers.get(&issuance.issuer).ok_or_else(|| refused("it is not recorded here"))?;
+        let issuer = self.issuers.get(&issuance.issuer).ok_or_else(|| refused("it is not registered in this datacenter"))?;
         check::from_itself(issuer.node, proposer)?;
         if issuer.phase != IssuerPhase::Live {
             return Err(refused("it is retired"));
         }
-        let root = self.mesh.find(&issuer.root).ok_or_else(|| refused("its root is not in the bundle"))?;
+        let root = self.mesh.find(&issuer.root).ok_or_else(|| refused("its root is not in the trust bundle"))?;
         if root.phase != RootPhase::Active {
-            return Err(refused("its root is not the active one"));
+            return Err(refused("its root is not the active root"));
         }
         if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.made.not_after) {
-            return Err(dates(issuance, "they are outside of the issuer's or the root's"));
+            return Err(dates(issuance, "it is not within the validity period of the issuer and the root"));
         }
         Ok(())
     }
 
-    /// The dates must be those of a leaf that was signed at most `DEADLINE_MAX` ago, begins by the servers' clocks, and lives at most
-    /// `LeafCertTTL` from the log's time on.
+    /// Checks a leaf's validity period. The leaf must have been signed at most `DEADLINE_MAX` ago, must already be
+    /// valid according to the servers' clocks, and must expire within `LeafCertTTL` of cluster time.
     fn check_dates(&self, change: &Change, issuance: &Issuance) -> Result<(), Rejection> {
         if issuance.not_after <= change.now {
-            return Err(dates(issuance, "the leaf has ended"));
+            return Err(dates(issuance, "the certificate has expired"));
         }
         let clocks = self.clock.by_clocks(change.now);
         if issuance.not_before > clocks {
-            return Err(dates(issuance, "the leaf has not begun"));
+            return Err(dates(issuance, "the certificate is not valid yet"));
         }
         if issuance.not_before.plus(BACKDATING + DEADLINE_MAX) < clocks
             && self.issuers.get(&issuance.issuer).is_none_or(|issuer| issuer.not_before != issuance.not_before)
         {
-            return Err(dates(issuance, "the leaf was signed too long ago"));
+            return Err(dates(issuance, "the certificate was signed too long ago"));
         }
-        // The signer's log time may be ahead of the stamp by what `not_before` lies behind it.
+        // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
+        // timestamp.
         let signed_at = if self.clock.ahead.is_zero() { issuance.not_before } else { change.now };
         if issuance.not_after > signed_at.plus(self.config.config.leaf_ttl.saturating_add(BACKDATING)) {
-            return Err(dates(issuance, "the leaf would live longer than LeafCertTTL"));
+            return Err(dates(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
         }
         Ok(())
     }
@@ -128,7 +131,7 @@ impl State {
             Grant::Token(accessor) => self.check_token_grant(*accessor, id),
             Grant::Review(review) => Err(refused(format!("the auth method `{}` does not exist", review.method))),
             Grant::Agent(node) => self.check_agent_grant(node, issuance, id),
-            // Other trust domains know the server with this datacenter's bundle by that name.
+            // Other trust domains authenticate this datacenter's bundle endpoint by the server's SPIFFE ID.
             Grant::Server(node)
                 if self.supports(TRUST)
                     && matches!(id.path, SpiffePath::Server { .. })
@@ -136,15 +139,16 @@ impl State {
             {
                 self.found_member(*node).map(drop)
             }
-            Grant::Server(node) => Err(refused(format!("server {node} is entitled to the names of servers alone"))),
+            Grant::Server(node) => Err(refused(format!("server {node} may only request certificates for server identities"))),
         }
     }
 
-    /// Who a proxy of another mesh is was reviewed by Kubernetes, whose auth method must still be there; a server may have the name of the
-    /// service of Linkerd's that it plays.
+    /// Authorizes a certificate for a Linkerd or Istio proxy. Kubernetes must have verified the proxy's identity,
+    /// through an auth method that still exists. A server may also obtain the identity of the Linkerd service that it
+    /// implements.
     fn check_proxy_grant(&self, issuance: &Issuance) -> Result<(), Rejection> {
         if !self.supports(PROXIES) {
-            return Err(refused("no auth method of this feature level grants a Linkerd identity".into()));
+            return Err(refused("auth methods cannot grant a Linkerd identity at the current feature level".into()));
         }
         let cluster = self.cluster.as_ref().ok_or(Rejection::NotBootstrapped)?;
         let foreign = check_local(&issuance.identity, &cluster.trust_domain, &cluster.datacenter);
@@ -159,16 +163,16 @@ impl State {
         match &*issuance.grant {
             Grant::Review(review) => match self.logins().method(&review.method) {
                 Some(method) if method.kind == KUBERNETES => Ok(()),
-                Some(_) => Err(refused(format!("the auth method `{}` does not ask Kubernetes", review.method))),
+                Some(_) => Err(refused(format!("the auth method `{}` is not a Kubernetes auth method", review.method))),
                 None => Err(refused(format!("the auth method `{}` does not exist", review.method))),
             },
             Grant::Server(node) if issuance.holder.keeper == Keeper::Server(*node) => {
                 let service = format!("{LINKERD_SERVICE}.");
                 let is_service = linkerd.is_some_and(|name| name.starts_with(&service));
-                is_service.then_some(()).ok_or_else(|| refused(format!("server {node} is no proxy")))
+                is_service.then_some(()).ok_or_else(|| refused(format!("server {node} may not request a proxy's identity")))
             }
             Grant::Server(_) | Grant::Token(_) | Grant::Agent(_) => {
-                Err(refused("only Kubernetes' word entitles to the name of a proxy".into()))
+                Err(refused("a proxy identity can only be granted by a Kubernetes token review".into()))
             }
         }
     }
@@ -187,39 +191,39 @@ impl State {
         Ok(())
     }
 
-    /// An agent is entitled to its own certificate, and to no other, with the key by which it is known.
+    /// Checks that an agent requests only its own certificate, and only for its registered key.
     fn check_agent_grant(&self, node: &Name, issuance: &Issuance, id: &SpiffeId) -> Result<(), Rejection> {
         let agent = self.agent(node).ok_or_else(|| refused(format!("the agent `{node}` is not registered")))?;
         if !matches!(&id.path, SpiffePath::Agent { node: named, .. } if named == node) {
-            return Err(refused(format!("the agent `{node}` is entitled to its own certificate alone")));
+            return Err(refused(format!("the agent `{node}` may only request its own certificate")));
         }
         if agent.public_key != issuance.public_key {
-            return Err(refused(format!("the agent `{node}` is known by another key")));
+            return Err(refused(format!("the agent `{node}` is registered with a different key")));
         }
         Ok(())
     }
 
     fn check_token_grant(&self, accessor: AccessorId, id: &SpiffeId) -> Result<(), Rejection> {
         let Some(token) = self.acl.token(accessor, self.now) else {
-            return Err(refused(format!("token {accessor} does not exist or has ended")));
+            return Err(refused(format!("token {accessor} does not exist or has expired")));
         };
         self.authorizer(token).may_be(&id.path).map_err(|lacks| refused(lacks.of(accessor)))
     }
 }
 
-/// One token must not fill the table for all others. Agents are bounded by themselves.
+/// Enforces the per-token quota, so that one token cannot fill the table for all others. Agents have their own limits.
 fn check_share(grant: &Grant, unexpired: u64) -> Result<(), Rejection> {
     match grant {
         Grant::Token(accessor) if unexpired >= ISSUANCES_OF_TOKEN_MAX => {
             let what =
-                format!("the unexpired leaves of the token {accessor}, of which each instance needs one slot alone,");
+                format!("unexpired certificates of token {accessor} (a per-token quota; use one token per service)");
             Err(Rejection::LimitReached { what, limit: ISSUANCES_OF_TOKEN_MAX })
         }
         _ => Ok(()),
     }
 }
 
-/// RFC 5280 section 4.1.2.2: positive, and at most 20 octets.
+/// Checks that a serial is positive and at most 20 octets long (RFC 5280 section 4.1.2.2).
 fn check_serial(serial: &Serial) -> Result<(), Rejection> {
     let is_positive = serial.0[0] < 0x80 && serial.0 != [0; 20];
     if is_positive { Ok(()) } else { Err(check::invalid(format!("the serial {serial}"), "it is not positive")) }

@@ -1,4 +1,5 @@
-//! Servers ask for issuers with a CSR; the leader's answer is recorded if it fits the request and the root.
+//! Applies the commands that request and record issuers. A server submits a CSR, and the certificate that the leader
+//! signs is recorded if it matches the request and the root.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ impl State {
         check::from_itself(request.node, proposer)?;
         self.found_member(request.node)?;
         self.cluster.iter().try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
-        check::der("the request for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
+        check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
         self.signing_root(&request.root)?;
         if self.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
             return Ok(Outcome::Done);
@@ -32,7 +33,7 @@ impl State {
             return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", request.key) });
         }
         let own = self.issuers.values().filter(|issuer| issuer.node == request.node).count();
-        check::room("unexpired issuers of a server", own, ISSUERS_PER_SERVER_MAX)?;
+        check::room("unexpired issuers of one server", own, ISSUERS_PER_SERVER_MAX)?;
         let request = IssuerRequest { revision: change.revision(), ..request.clone() };
         self.issuer_requests.insert(request.node, Arc::new(request));
         change.touch(WatchKey::Issuers);
@@ -50,7 +51,7 @@ impl State {
         }
         let request = self.issuer_requests.get(&signed.node).cloned();
         let request =
-            request.ok_or_else(|| check::not_found(format!("an issuer request of server {}", signed.node)))?;
+            request.ok_or_else(|| check::not_found(format!("the issuer request of server {}", signed.node)))?;
         check::unchanged(format!("the issuer request of server {}", signed.node), signed.expected, request.revision)?;
         check::room("issuers", self.issuers.len(), ISSUERS_MAX)?;
         check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
@@ -87,23 +88,23 @@ impl State {
         if is_within && not_before <= not_after && not_after > change.now {
             return Ok(());
         }
-        let reason = "they are outside of the root's, or have ended".into();
+        let reason = "it is not within the root's validity period, or the certificate has expired".into();
         Err(Rejection::DatesRefused { not_before, not_after, reason })
     }
 
-    /// The root, if issuers may be signed under it.
+    /// Returns the root if it may sign issuers, which requires it to be prepared or active.
     pub(super) fn signing_root(&self, id: &KeyId) -> Result<Arc<Root>, Rejection> {
         let root = self.mesh.find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))?;
         match root.phase {
             RootPhase::Prepared | RootPhase::Active => Ok(root),
             RootPhase::Retired => {
-                let reason = "no issuer is signed under it any more".into();
+                let reason = "it can no longer sign issuers".into();
                 Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason })
             }
         }
     }
 
-    /// A server's newer issuer under the same root replaces the former one.
+    /// Retires a server's issuers under `root`, because a newer issuer replaces them.
     fn retire_issuers_under(&mut self, change: &mut Change, node: NodeId, root: &KeyId) {
         self.retire_issuers(change, |issuer| issuer.node == node && issuer.root == *root);
     }
@@ -115,7 +116,7 @@ impl State {
         self.retire_issuers(change, |issuer| issuer.node == node);
     }
 
-    /// One that is revoked signs nothing more, and its server asks for another one.
+    /// Retires a revoked issuer. The issuer stops signing, and its server requests a new one.
     pub(super) fn retire_issuer(&mut self, change: &mut Change, id: &KeyId) {
         self.retire_issuers(change, |issuer| issuer.id == *id);
     }
@@ -131,7 +132,7 @@ impl State {
         }
     }
 
-    /// With a root that leaves the bundle go the issuers and requests that are of it alone.
+    /// Removes the issuers and issuer requests under a root that is leaving the trust bundle.
     pub(super) fn forget_issuers_under(&mut self, change: &mut Change, root: &KeyId) {
         let issuers: Vec<KeyId> = self.issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
         let requests: Vec<NodeId> =

@@ -1,4 +1,5 @@
-//! Auth methods and binding rules are written, and the tokens of logins live for as long as their method and their leaves.
+//! Applies commands that write auth methods and binding rules, and manages the lifetime of login tokens. A login token
+//! is deleted with its auth method, and can be extended when a certificate is issued with it.
 
 use std::sync::Arc;
 
@@ -20,11 +21,11 @@ use crate::{
     time::Timestamp,
 };
 
-/// The longest name of a kind of method, and the longest name for people.
+/// Maximum length of an auth method's type and of its display name.
 const NAME_BYTES_MAX: usize = 128;
 
 impl State {
-    /// The auth methods and binding rules.
+    /// Returns the auth methods and binding rules.
     pub const fn logins(&self) -> &Logins {
         &self.logins
     }
@@ -46,7 +47,7 @@ impl State {
         check::unchanged(what(), expected, method.modified)?;
         match &former {
             Some(former) if former.kind != method.kind || former.is_global != method.is_global => {
-                return Err(check::invalid(what(), "its Type and TokenLocality never change"));
+                return Err(check::invalid(what(), "its Type and TokenLocality cannot be changed"));
             }
             Some(_) => {}
             None => check::room("auth methods", self.logins.methods.len(), METHODS_MAX)?,
@@ -55,13 +56,13 @@ impl State {
         check::text("auth method display name", &method.display_name, NAME_BYTES_MAX)?;
         check::text("auth method description", &method.description, DESCRIPTION_BYTES_MAX)?;
         check::text("auth method configuration", &method.config, CONFIG_BYTES_MAX)?;
-        check::at_most("rules of an auth method about namespaces", method.namespace_rules.len(), NAMESPACE_RULES_MAX)?;
+        check::at_most("namespace rules of an auth method", method.namespace_rules.len(), NAMESPACE_RULES_MAX)?;
         for rule in &method.namespace_rules {
             check::text("selector", &rule.selector, SELECTOR_BYTES_MAX)?;
             check::text("namespace", &rule.namespace, BIND_NAME_BYTES_MAX)?;
         }
         if method.is_global {
-            self.only_in_primary("an auth method whose tokens hold in every datacenter (TokenLocality `global`)")?;
+            self.only_in_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
         }
         method.modified = change.revision();
         self.logins.methods.insert(method.name.clone(), Arc::new(method));
@@ -69,7 +70,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// With a method go its rules and the tokens of its logins.
+    /// Deletes an auth method together with its binding rules and login tokens.
     pub(super) fn delete_auth_method(&mut self, change: &mut Change, name: &Name) -> Result<Outcome, Rejection> {
         let Some(method) = self.logins.methods.remove(name) else { return Ok(Outcome::Done) };
         change.touch(WatchKey::Policies);
@@ -78,7 +79,7 @@ impl State {
             self.logins.rules.remove(&rule);
         }
         for accessor in self.acl.logins_of(name) {
-            // Also one that seems to have ended: it counts again if the log's time is set back.
+            // Delete expired tokens too, because they would become valid again if cluster time were set back.
             if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.is_of(token)) {
                 self.delete_token(change, accessor)?;
             }
@@ -123,24 +124,26 @@ impl State {
         Outcome::Done
     }
 
-    /// A token of a login needs its method, and a place in that one's share.
+    /// Checks that a login token's auth method exists, that the token matches the method, and that the method's token
+    /// quota is not exhausted.
     pub(super) fn check_login(&self, token: &Token, is_new: bool) -> Result<(), Rejection> {
         let Some(name) = &token.auth_method else { return Ok(()) };
         let method = self.logins.method(name).filter(|_| self.supports(LOGINS));
         let method = method.ok_or_else(|| check::not_found(format!("auth method `{name}`")))?;
         if token.expires_at.is_none() || token.is_local == method.is_global {
-            let reason = "it must end, and hold where its auth method says";
-            return Err(check::invalid(format!("the token of a login by `{name}`"), reason));
+            let reason = "it must have an expiration time, and its locality must match the TokenLocality of its auth method";
+            return Err(check::invalid(format!("a login token of auth method `{name}`"), reason));
         }
         if is_new {
-            let what = format!("tokens of logins by `{name}`");
+            let what = format!("login tokens of auth method `{name}`");
             check::room(&what, self.acl.count_of_logins(name), LOGINS_OF_METHOD_MAX)?;
         }
         Ok(())
     }
 
-    /// A client that logs in once, as Consul's do, is not cut off while it renews its leaves: where the method sets no end, the token ends
-    /// one life of a leaf after the last one that it got.
+    /// Extends a login token when a certificate is issued with it, unless its auth method sets a maximum token TTL. The
+    /// token then expires one `LeafCertTTL` after its last certificate. Clients that log in only once, as Consul's do,
+    /// can therefore keep renewing.
     pub(super) fn prolong_login(&mut self, change: &mut Change, grant: &Grant) {
         let Grant::Token(accessor) = grant else { return };
         let Some(token) = self.acl.token(*accessor, self.now).cloned() else { return };
@@ -149,7 +152,8 @@ impl State {
             return;
         }
         let life = self.config.config.leaf_ttl;
-        // Not for each leaf of a herd: a renewal comes at half of a leaf's life.
+        // Avoid rewriting the token for every certificate in a burst. Renewals happen at half of the TTL, so this
+        // threshold still catches them.
         if token.expires_at.is_some_and(|end| end.since(change.now) > life * 3 / 4) {
             return;
         }

@@ -1,4 +1,5 @@
-//! Servers come with a join token, say where they are, get certificates, and are removed for ever.
+//! Applies server membership commands: join tokens, admission, address announcements, server certificates and permanent
+//! removal.
 
 use std::sync::Arc;
 
@@ -31,8 +32,8 @@ impl State {
         check::room("unused join tokens", unused, JOIN_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(JOIN_TOKEN_TTL_MAX) {
             let reason =
-                format!("it must be within {} days after {}", JOIN_TOKEN_TTL_MAX.as_secs() / 86_400, change.now);
-            return Err(check::invalid(format!("the join token's end {}", token.expires_at), reason));
+                format!("it must be in the future and at most {} days after {}", JOIN_TOKEN_TTL_MAX.as_secs() / 86_400, change.now);
+            return Err(check::invalid(format!("the join token's expiration time {}", token.expires_at), reason));
         }
         if self.members.values().any(|member| member.name == token.node_name) {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", token.node_name) });
@@ -56,18 +57,19 @@ impl State {
         Ok(created)
     }
 
-    /// Forgets a join token; whether there was one.
+    /// Removes a join token and returns whether it existed.
     pub(super) fn drop_join_token(&mut self, secret: &Digest) -> bool {
         self.join_token_makers.remove(secret);
         self.join_tokens.remove(secret).is_some()
     }
 
-    /// Who made the token with which a server has joined, where that was recorded.
+    /// Returns the accessor of the ACL token that created this server's join token, if that was recorded.
     pub fn admitted_by(&self, node: NodeId) -> Option<AccessorId> {
         self.admitted_by.get(&node).copied()
     }
 
-    /// Used tokens are kept for lost replies, but no more of them than of unused ones.
+    /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
+    /// are kept so that a server can retry its join after a lost response.
     fn forget_used_join_token(&mut self) {
         if self.join_tokens.len() < 2 * JOIN_TOKENS_MAX {
             return;
@@ -81,13 +83,13 @@ impl State {
     pub(super) fn admit_server(&mut self, change: &mut Change, server: &AdmitServer) -> Result<Outcome, Rejection> {
         let refused = |reason: String| Rejection::JoinTokenRefused { reason };
         let token = self.join_tokens.get(&server.secret).filter(|token| token.expires_at >= change.now);
-        let token = token.ok_or_else(|| refused("it is unknown or has ended".into()))?;
+        let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
         if token.node_name != server.name {
-            return Err(refused(format!("it is for the server `{}`, not for `{}`", token.node_name, server.name)));
+            return Err(refused(format!("it was created for server `{}`, not for `{}`", token.node_name, server.name)));
         }
         match token.consumed {
             Some((public_key, node)) if public_key == server.public_key => return self.admitted_again(node, server),
-            Some((_, node)) => return Err(refused(format!("it was used already, by server {node} with another key"))),
+            Some((_, node)) => return Err(refused(format!("it was already used by server {node} with a different key"))),
             None => {}
         }
         self.check_new_server(server)?;
@@ -105,19 +107,20 @@ impl State {
         Ok(Outcome::Admitted { node })
     }
 
-    /// The same server asks again: its answer was lost. Its id speaks for the store that it had then, and for no other.
+    /// Handles a server that retries its join after a lost response. The node ID is valid only for the Raft store that
+    /// the server had when it was admitted.
     fn admitted_again(&self, node: NodeId, server: &AdmitServer) -> Result<Outcome, Rejection> {
         if self.found_member(node)?.store == server.store {
             return Ok(Outcome::Admitted { node });
         }
-        let reason = format!("it was used already, by server {node} with another store");
+        let reason = format!("it was already used by server {node} with a different Raft store");
         Err(Rejection::JoinTokenRefused { reason })
     }
 
     fn check_new_server(&self, server: &AdmitServer) -> Result<(), Rejection> {
         check::room("servers", self.members.len(), MEMBERS_MAX)?;
         check_server(&server.addresses, &server.sealing_recipient)?;
-        check::der("the request for a server certificate", &server.csr, REQUEST_BYTES_MAX)?;
+        check::der("the CSR for a server certificate", &server.csr, REQUEST_BYTES_MAX)?;
         let level = self.feature_level();
         if server.supports < level {
             return Err(Rejection::TooOld { who: format!("server {}", server.name), supports: server.supports, level });
@@ -126,7 +129,7 @@ impl State {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", server.name) });
         }
         if self.members.values().any(|member| member.store == server.store) {
-            return Err(Rejection::AlreadyExists { what: format!("a server with the store {}", server.store) });
+            return Err(Rejection::AlreadyExists { what: format!("a server with Raft store ID {}", server.store) });
         }
         if let Some(removed) = self.removed.values().find(|removed| removed.store == server.store) {
             return Err(Rejection::Removed { node: removed.node, removed_at: removed.removed_at });
@@ -170,7 +173,7 @@ impl State {
         if member.request.as_ref().is_some_and(|found| found.csr == request.csr) {
             return Ok(Outcome::Done);
         }
-        check::der("the request for a server certificate", &request.csr, REQUEST_BYTES_MAX)?;
+        check::der("the CSR for a server certificate", &request.csr, REQUEST_BYTES_MAX)?;
         let revision = change.revision();
         let request = ServerCertificateRequest { revision, ..request.clone() };
         self.change_member(change, node, |member| member.request = Some(request))
@@ -188,11 +191,11 @@ impl State {
             return Ok(Outcome::Done);
         }
         let Some(request) = &member.request else {
-            return Err(check::not_found(format!("a certificate request of server {}", member.name)));
+            return Err(check::not_found(format!("the certificate request of server {}", member.name)));
         };
         check::unchanged(format!("the certificate request of server {}", member.name), expected, request.revision)?;
         if request.public_key != certificate.public_key {
-            return Err(check::invalid("the server certificate", "its key is not the requested one"));
+            return Err(check::invalid("the server certificate", "its public key does not match the request"));
         }
         self.check_server_certificate(change, certificate)?;
         let replaced = member.certificate.as_ref().map(|certificate| certificate.public_key);
@@ -210,14 +213,14 @@ impl State {
         let root = root.ok_or_else(|| check::not_found(format!("the server CA root {}", made.root)))?;
         if root.phase == RootPhase::Retired {
             let phase = root.phase.as_str().into();
-            return Err(Rejection::WrongPhase { root: made.root, phase, reason: "it signs nothing more".into() });
+            return Err(Rejection::WrongPhase { root: made.root, phase, reason: "it can no longer sign certificates".into() });
         }
         let (not_before, not_after) = (made.not_before, made.not_after);
         let is_within = not_before >= root.made.not_before && not_after <= root.made.not_after;
         if is_within && not_before < not_after && not_after > change.now {
             return Ok(());
         }
-        let reason = "they are outside of the root's, or have ended".into();
+        let reason = "it is not within the root's validity period, or the certificate has expired".into();
         Err(Rejection::DatesRefused { not_before, not_after, reason })
     }
 
@@ -229,7 +232,7 @@ impl State {
             return Ok(Outcome::Done);
         }
         if self.members.values().filter(|member| !member.is_leaving).count() == 1 {
-            let reason = "it is the last server; the datacenter would be gone";
+            let reason = "it is the last server, and removing it would destroy the datacenter";
             return Err(check::invalid(format!("the removal of server {node}"), reason));
         }
         self.change_member(change, node, |member| member.is_leaving = true)
@@ -247,7 +250,7 @@ impl State {
         let member = self.found_member(node)?;
         check::unchanged(format!("server {}", member.name), expected, member.modified)?;
         if !member.is_leaving {
-            return Err(check::invalid(format!("the removal of server {}", member.name), "nobody asked for it"));
+            return Err(check::invalid(format!("the removal of server {}", member.name), "its removal has not been requested"));
         }
         let (name, store) = (member.name.clone(), member.store);
         self.members.remove(&node);
@@ -291,7 +294,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The slots that a sealed key must have, exactly: every recorded server's. A leaving server keeps its slot until it is removed.
+    /// Returns the exact recipient slots that a sealed key must have: one for each registered server. A leaving server
+    /// keeps its slot until it is removed.
     pub fn sealing_slots(&self) -> Vec<(NodeId, String)> {
         self.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
     }

@@ -1,4 +1,5 @@
-//! What lies in a namespace is bound to it: nothing links what is in another one. With a namespace goes all that is in it.
+//! Enforces namespace isolation and applies namespace deletion. An object in a namespace cannot link to objects in
+//! another one. Deleting a namespace deletes everything in it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,34 +21,34 @@ use crate::{
 };
 
 impl State {
-    /// A namespace, deleted or not; `default` has no record.
+    /// Returns a namespace's record, even if it is marked as deleted. The `default` namespace has no record.
     pub fn namespace(&self, name: &str) -> Option<&Arc<Role>> {
         self.acl().role_of_name(&record_name(name))
     }
 
-    /// Every namespace but `default`, deleted or not, by name.
+    /// Returns all namespaces except `default`, including deleted ones, ordered by name.
     pub fn namespaces(&self) -> impl Iterator<Item = &Arc<Role>> {
         self.acl().namespaces()
     }
 
-    /// The namespaces that are deleted, and whose leaves may not have ended.
+    /// Returns the names of deleted namespaces that may still have unexpired certificates.
     pub fn deleted_namespaces(&self) -> impl Iterator<Item = &str> {
         self.namespaces().filter(|role| !role.is_live_namespace()).map(|role| role.namespace())
     }
 
-    /// Whether there is such a namespace.
+    /// Returns whether the namespace exists and is not deleted.
     pub fn has_namespace(&self, name: &str) -> bool {
         name == DEFAULT_NAMESPACE || self.namespace(name).is_some_and(|found| found.is_live_namespace())
     }
 
-    /// The namespace in which a token lies.
+    /// Returns the namespace that a token belongs to.
     pub fn namespace_of(&self, token: &Token) -> Name {
         let found = self.roles_of(token).into_iter().find(|role| role.of_namespace.is_some());
         let found = found.and_then(|role| Name::parse_namespace(role.namespace()).ok());
         found.unwrap_or_else(Name::default_namespace)
     }
 
-    /// Refuses a name in a namespace that is not there.
+    /// Rejects a namespace that does not exist or is deleted.
     pub(super) fn check_namespace(&self, name: &str) -> Result<(), Rejection> {
         match self.namespace(name) {
             _ if self.has_namespace(name) => Ok(()),
@@ -56,43 +57,43 @@ impl State {
         }
     }
 
-    /// Refuses an intention with an end in a namespace that is not there.
+    /// Rejects an intention whose source or destination is in a missing or deleted namespace.
     pub(super) fn check_namespaces_of(&self, ends: [&Party; 2]) -> Result<(), Rejection> {
         let named = ends.into_iter().filter(|end| **end != Party::Everywhere);
         named.map(Party::namespace).try_for_each(|name| self.check_namespace(name))
     }
 
-    /// A token links what lies in its own namespace, and never leaves it.
+    /// Checks that a token links only to objects in its own namespace, and that its namespace does not change.
     pub(super) fn check_namespace_of_token(&self, token: &Token, former: Option<&Token>) -> Result<(), Rejection> {
         let wrong = |reason: String| Err(check::invalid("the token", reason));
         let own = self.namespace_of(token);
         if former.is_some_and(|former| self.namespace_of(former) != own) {
-            return wrong("its Namespace never changes".into());
+            return wrong("its Namespace cannot be changed".into());
         }
         self.check_namespace(own.as_str())?;
         let roles = self.roles_of(token);
         if roles.iter().filter(|role| role.of_namespace.is_some()).count() > 1 {
-            return wrong("it is in two namespaces".into());
+            return wrong("it cannot be in two namespaces".into());
         }
         let foreign = roles.iter().find(|role| role.namespace() != own.as_str());
         if let Some(role) = foreign {
-            return wrong(format!("the role `{}` is of another namespace than `{own}`", role.name));
+            return wrong(format!("the role `{}` belongs to another namespace, not to `{own}`", role.name));
         }
         self.check_links_within(own.as_str(), &token.policies, &token.service_identities)?;
         if !own.is_default() && !token.node_identities.is_empty() {
-            return wrong(format!("nodes are of the whole datacenter: no token of the namespace `{own}` can be one"));
+            return wrong(format!("nodes belong to the whole datacenter, so a token in the namespace `{own}` cannot have a node identity"));
         }
         Ok(())
     }
 
-    /// Refuses links to policies and services of other namespaces.
+    /// Rejects links to policies and services in other namespaces.
     fn check_links_within(
         &self,
         own: &str,
         policies: &[PolicyId],
         services: &[ServiceIdentity],
     ) -> Result<(), Rejection> {
-        let wrong = |what: String| Err(check::invalid(what, format!("it is of another namespace than `{own}`")));
+        let wrong = |what: String| Err(check::invalid(what, format!("it belongs to another namespace, not to `{own}`")));
         let of_policy = |id: &PolicyId| self.acl().policy(*id).map_or(DEFAULT_NAMESPACE, |policy| policy.namespace());
         if let Some(foreign) = policies.iter().find(|id| of_policy(id) != own) {
             return wrong(format!("the policy {foreign}"));
@@ -103,31 +104,32 @@ impl State {
         }
     }
 
-    /// The rules of a policy hold in its namespace alone, and give away nothing that operators have.
+    /// Checks that a policy's rules apply only within its namespace and grant no operator permissions.
     pub(super) fn check_namespace_of_policy(&self, policy: &Policy, former: Option<&Policy>) -> Result<(), Rejection> {
         let (own, what) = (policy.namespace(), format!("the policy `{}`", policy.name));
         if former.is_some_and(|former| former.namespace() != own) {
-            return Err(check::invalid(what, "its Namespace never changes"));
+            return Err(check::invalid(what, "its Namespace cannot be changed"));
         }
         self.check_namespace(own)?;
         if own != DEFAULT_NAMESPACE && !policy.rules.iter().all(|rule| is_within(rule, own)) {
-            return Err(check::invalid(what, "a rule reaches beyond its namespace"));
+            return Err(check::invalid(what, "one of its rules grants access outside its namespace"));
         }
         Ok(())
     }
 
-    /// A role links what lies in its own namespace; a namespace links policies and roles of `default`.
+    /// Checks that a role links only to objects in its own namespace. A namespace's record links to policies and roles
+    /// in `default`.
     pub(super) fn check_namespace_of_role(&self, role: &Role, former: Option<&Role>) -> Result<(), Rejection> {
         let (own, what) = (role.namespace(), format!("the role `{}`", role.name));
         if former.is_some_and(|former| former.namespace() != own) {
-            return Err(check::invalid(what, "its Namespace never changes"));
+            return Err(check::invalid(what, "its Namespace cannot be changed"));
         }
         let Some(of_namespace) = &role.of_namespace else {
             self.check_namespace(own)?;
             if own != DEFAULT_NAMESPACE && !role.node_identities.is_empty() {
                 return Err(check::invalid(
                     what,
-                    "nodes are of the whole datacenter: no role of a namespace can be one",
+                    "nodes belong to the whole datacenter, so a role in a namespace cannot have a node identity",
                 ));
             }
             return self.check_links_within(own, &role.policies, &role.service_identities);
@@ -135,22 +137,22 @@ impl State {
         self.check_record(role, of_namespace)
     }
 
-    /// What must hold of a namespace's own record.
+    /// Validates the role record that represents a namespace.
     fn check_record(&self, role: &Role, of_namespace: &Namespace) -> Result<(), Rejection> {
         let what = format!("the namespace `{}`", role.namespace());
         let name = Name::parse_namespace(role.namespace()).map_err(|error| check::invalid(&what, error.to_string()))?;
         if name.is_default() || record_name(name.as_str()) != role.name {
-            return Err(check::invalid(what, "it is built in, or its record has another name"));
+            return Err(check::invalid(what, "it is built in, or the name of its record does not match"));
         }
         if !role.service_identities.is_empty() || !role.node_identities.is_empty() {
-            return Err(check::invalid(what, "its defaults are policies and roles alone"));
+            return Err(check::invalid(what, "its defaults can only be policies and roles"));
         }
         let roles = of_namespace.roles.iter().map(|id| (id, self.acl().role(*id)));
         for (id, found) in roles {
             match found {
                 None => return Err(check::not_found(format!("role {id}"))),
                 Some(found) if found.namespace() != DEFAULT_NAMESPACE => {
-                    return Err(check::invalid(what, format!("its default role {id} is not of `default`")));
+                    return Err(check::invalid(what, format!("its default role {id} does not belong to `default`")));
                 }
                 Some(found) if found.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) => return Err(all_managers(what)),
                 Some(_) => {}
@@ -162,7 +164,8 @@ impl State {
         self.check_links_within(DEFAULT_NAMESPACE, &role.policies, &[])
     }
 
-    /// The record as it is written: who proposes a deletion or a confirmation says no more than that.
+    /// Fills in the deletion state of a namespace record before it is written. The proposer can only start a deletion
+    /// or confirm one; the state machine computes the times and the datacenters that must confirm.
     pub(super) fn with_deletion(
         &self,
         change: &Change,
@@ -174,7 +177,7 @@ impl State {
         let what = || format!("the namespace `{}`", namespace::split(&role.name).0);
         match (before, &mut wanted.deletion) {
             (None, None) => {}
-            (Some(_), None) => return Err(check::invalid(what(), "it is deleted: its name is free again later")),
+            (Some(_), None) => return Err(check::invalid(what(), "it is deleted, and its name cannot be reused yet")),
             (None, Some(new)) => {
                 let unconfirmed: BTreeSet<Name> = self.datacenters().map(|other| other.name.clone()).collect();
                 *new = Deletion { at: change.now, unconfirmed, free_at: None };
@@ -185,7 +188,8 @@ impl State {
                 *new = Deletion { at: before.at, unconfirmed: still, free_at: before.free_at };
             }
         }
-        // A default that was deleted earlier would fail the checks of links, and block the deletion of the namespace for good.
+        // Drop default roles and policies that no longer exist. They would fail link validation and block the
+        // namespace's deletion permanently.
         if wanted.deletion.is_some() && self.supports(NAMESPACE_CLEANUP) {
             wanted.roles.retain(|id| self.acl.role(*id).is_some());
             role.policies.retain(|id| self.acl.policy(*id).is_some());
@@ -199,7 +203,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether the name of a deleted namespace is free: nobody holds a leaf with it.
+    /// Checks that a deleted namespace's name can be released, which requires that all certificates in it have expired.
     pub(super) fn check_free(&self, role: &Role, now: Timestamp) -> Result<(), Rejection> {
         let Some(of_namespace) = &role.of_namespace else { return Ok(()) };
         let free_at = of_namespace.deletion.as_ref().and_then(|deletion| deletion.free_at);
@@ -207,10 +211,10 @@ impl State {
             return Ok(());
         }
         let what = format!("the namespace `{}`", role.namespace());
-        Err(check::invalid(what, "its leaves may still be in use"))
+        Err(check::invalid(what, "its certificates may still be in use"))
     }
 
-    /// With a namespace go its tokens, policies, roles and intentions.
+    /// Deletes a namespace's tokens, policies, roles and intentions, and releases the DNS names of its services.
     pub(super) fn empty_namespace(&mut self, change: &mut Change, record: &Role) -> Result<(), Rejection> {
         let name = record.namespace().to_owned();
         for accessor in self.tokens_in(record.id) {
@@ -230,12 +234,13 @@ impl State {
             self.forget_intention(change, key);
         }
         self.release_names_in(change, &name);
-        // Agents are told of it with the issuers whose leaves they refuse.
+        // Agents receive the deleted namespaces together with the revoked issuers.
         change.touch(WatchKey::RevokedIssuers);
         Ok(())
     }
 
-    /// In a secondary: the tokens that hold there alone go as soon as it hears of the deletion; the primary's tell it of the rest.
+    /// Deletes a secondary's local tokens in a namespace as soon as the deletion is replicated. All other objects are
+    /// deleted through replication from the primary.
     pub(super) fn forget_local_tokens_of(&mut self, change: &mut Change, record: &Role) {
         change.touch(WatchKey::RevokedIssuers);
         for accessor in self.tokens_in(record.id) {
@@ -247,14 +252,16 @@ impl State {
         }
     }
 
-    /// Removes this datacenter's own records that refer to a namespace by name, so that they cannot apply to a later one with that name.
-    /// `former` is the previous version of `role`; nothing happens unless `role` is a namespace that has just been created or deleted.
+    /// Removes this datacenter's own records that refer to a namespace by name, so that they cannot apply to a later
+    /// namespace with that name. `former` is the previous version of `role`. Does nothing unless `role` is a namespace
+    /// that has just been created or deleted.
     pub(super) fn remove_namespace_references(&mut self, change: &mut Change, role: &Role, former: Option<&Role>) {
         let is_unchanged = former.is_some_and(|former| former.is_live_namespace() == role.is_live_namespace());
         if role.of_namespace.is_none() || is_unchanged || !self.supports(NAMESPACE_CLEANUP) {
             return;
         }
-        // Also on creation: agents keep reporting the connections that they refuse to a deleted namespace's workloads.
+        // Do this on creation too, because agents keep reporting the connections that they deny to a deleted
+        // namespace's workloads.
         let ours = self.cluster().map(|cluster| cluster.trust_domain.clone());
         if ours.is_some_and(|ours| self.flows.remove_namespace(role.namespace(), &ours)) {
             change.touch(WatchKey::Flows);
@@ -267,7 +274,7 @@ impl State {
         }
     }
 
-    /// Whether a namespace is deleted and its name is still reserved.
+    /// Returns whether a namespace is deleted and its name is still reserved.
     pub fn is_namespace_deleted(&self, name: &str) -> bool {
         name != DEFAULT_NAMESPACE && self.namespace(name).is_some_and(|found| !found.is_live_namespace())
     }
@@ -276,7 +283,8 @@ impl State {
         self.acl().tokens_of_role(namespace).map(|token| token.accessor).collect()
     }
 
-    /// In a secondary: the deleted namespaces whose deletion waits for its word. From here on it issues nothing in them.
+    /// Returns the deleted namespaces whose deletion this secondary has yet to confirm. The secondary already issues no
+    /// certificates in them.
     pub fn namespaces_to_confirm(&self) -> Vec<Name> {
         let Some(own) = self.cluster().map(|cluster| &cluster.datacenter) else { return Vec::new() };
         let waits = |role: &&Arc<Role>| {
@@ -287,7 +295,8 @@ impl State {
         self.namespaces().filter(waits).filter_map(|role| Name::parse_namespace(role.namespace()).ok()).collect()
     }
 
-    /// The command that notes that a datacenter has confirmed the deletion of a namespace; `None`: that is noted.
+    /// Returns the command that records a datacenter's confirmation of a namespace deletion, or `None` if no
+    /// confirmation is pending.
     pub fn news_of_deletion(&self, namespace: &Name, datacenter: &Name) -> Option<Command> {
         let mut role = Role::clone(self.namespace(namespace.as_str())?);
         let deletion = role.of_namespace.as_mut()?.deletion.as_mut()?;
@@ -297,7 +306,7 @@ impl State {
             .then(|| Command::PutRole { expected: role.modified, role: Box::new(role) })
     }
 
-    /// What a namespace has in it: tokens, policies, roles, intentions.
+    /// Counts the tokens, policies, roles and intentions in a namespace.
     pub fn content_of_namespace(&self, record: &Role) -> [(&'static str, usize); 4] {
         let name = record.namespace();
         let (policies, roles) = self.acl().of_namespace(name);
@@ -307,31 +316,31 @@ impl State {
         [("tokens", tokens), ("policies", policies.len()), ("roles", roles.len() - 1), ("intentions", intentions)]
     }
 
-    /// Whether names of other namespaces may be written.
+    /// Checks that this datacenter, the other datacenters and all agents support namespaces other than `default`.
     pub fn require_namespaces(&self) -> Result<(), Rejection> {
         self.require(NAMESPACES)?;
         self.require_readers(NAMESPACES)
     }
 }
 
-/// The bounds of a namespace, which hold wherever it was written.
+/// Checks a namespace's size limits. They apply to both local writes and replicated namespaces.
 pub(super) fn check_bounds(of_namespace: &Namespace) -> Result<(), Rejection> {
-    check::at_most("roles of a namespace", of_namespace.roles.len(), TOKEN_LINKS_MAX)?;
-    check::at_most("pairs in the Meta of a namespace", of_namespace.meta.len(), META_PAIRS_MAX)?;
+    check::at_most("default roles of a namespace", of_namespace.roles.len(), TOKEN_LINKS_MAX)?;
+    check::at_most("entries in a namespace's Meta", of_namespace.meta.len(), META_PAIRS_MAX)?;
     of_namespace.meta.iter().try_for_each(|(key, value)| {
-        check::text("a key in the Meta of a namespace", key, META_KEY_BYTES_MAX)?;
-        check::text("a value in the Meta of a namespace", value, META_VALUE_BYTES_MAX)
+        check::text("a key in a namespace's Meta", key, META_KEY_BYTES_MAX)?;
+        check::text("a value in a namespace's Meta", value, META_VALUE_BYTES_MAX)
     })
 }
 
 fn all_managers(what: String) -> Rejection {
     check::invalid(
         what,
-        "`global-management` as a default would make every token in it a manager of the whole datacenter",
+        "`global-management` cannot be a default, because every token in the namespace would get full access to the datacenter",
     )
 }
 
-/// Whether a rule is about exactly this namespace, and about nothing that operators alone may give away.
+/// Returns whether a rule is scoped to exactly this namespace and grants no permission that is reserved for operators.
 fn is_within(rule: &Rule, namespace: &str) -> bool {
     let is_there = matches!(&rule.scope, Scope::In { namespaces: Names::Exact(name), .. } if name == namespace);
     let is_of_operators = match rule.resource {

@@ -1,5 +1,5 @@
-//! The one-time tokens with which servers, datacenters and agents join, as an operator sees them: those that nobody has used yet, and their
-//! deletion. Each kind has few places, and an unused token keeps its own until it ends.
+//! Lists and deletes the unused one-time tokens that servers, datacenters and agents join with. Each kind has a small
+//! quota, and an unused token counts against it until the token expires or is deleted.
 
 use std::time::Duration;
 
@@ -13,19 +13,18 @@ use crate::{
     time::Timestamp,
 };
 
-/// Who joins with a token.
+/// The kind of member that a one-time token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Joiner {
-    /// A server of this datacenter.
+    /// A server in this datacenter.
     Server,
-    /// Another datacenter.
+    /// A secondary datacenter.
     Datacenter,
-    /// The agent of a host.
     Agent,
 }
 
 impl Joiner {
-    /// The token as the commands call it.
+    /// Returns the name of this kind of token in CLI commands.
     pub const fn token(self) -> &'static str {
         match self {
             Self::Server => "join",
@@ -35,23 +34,23 @@ impl Joiner {
     }
 }
 
-/// A token that nobody has used yet.
+/// A one-time token that has not been used yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnusedToken {
-    /// Who joins with it.
+    /// The kind of member that the token admits.
     pub joiner: Joiner,
-    /// The digest of its secret.
+    /// The digest of the token's secret.
     pub secret: Digest,
-    /// The name that the joiner must have.
+    /// The name that the joining server, datacenter or agent must have.
     pub name: Name,
-    /// Its last second.
+    /// The last instant at which the token is valid.
     pub expires_at: Timestamp,
-    /// The entry that made it.
+    /// The revision that created the token.
     pub created: Revision,
 }
 
 impl State {
-    /// Every one-time token that nobody has used yet: those of servers, of datacenters, of agents.
+    /// Returns all unused one-time tokens: join tokens, then federation tokens, then agent tokens.
     pub fn unused_tokens(&self) -> impl Iterator<Item = UnusedToken> {
         let unused = |joiner, secret: &Digest, name: &Name, expires_at, created| UnusedToken {
             joiner,
@@ -71,7 +70,7 @@ impl State {
         servers.chain(datacenters).chain(agents)
     }
 
-    /// Deletes a token that nobody has used; one that is gone already is deleted, too.
+    /// Deletes an unused one-time token. Succeeds if the token does not exist.
     pub(super) fn delete_unused_token(&mut self, change: &mut Change, secret: &Digest) -> Result<Outcome, Rejection> {
         let used = [
             self.join_tokens.get(secret).is_some_and(|token| token.consumed.is_some()),
@@ -81,7 +80,7 @@ impl State {
         if used.contains(&true) {
             return Err(check::invalid(
                 "the deletion of a one-time token",
-                "it was used: remove who has joined with it",
+                "the token has already been used; remove the server, datacenter or agent that joined with it instead",
             ));
         }
         if self.drop_join_token(secret) {
@@ -96,8 +95,10 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The log's time goes back by `gap`, behind a jump to `jumped_to`: a token that was made since would live that much longer. Tokens have no
-    /// time of their making, so each one that ends after the jump keeps the life that it had left.
+    /// Adjusts the expiry of one-time tokens when cluster time is set back by `gap` to undo a jump to `jumped_to`.
+    ///
+    /// A token created after the jump would otherwise stay valid for `gap` longer. Tokens do not record their creation
+    /// time, so every token that expires after the jump is adjusted to keep its remaining lifetime.
     pub(super) fn advance_token_ends(&mut self, change: &mut Change, jumped_to: Timestamp, gap: Duration) {
         if advance(&mut self.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::JoinTokens);
@@ -111,7 +112,7 @@ impl State {
     }
 }
 
-/// Lets the tokens that end after `jumped_to` end earlier by `gap`; whether there was one.
+/// Moves the expiry of all tokens that expire after `jumped_to` earlier by `gap`. Returns whether any token changed.
 fn advance<T: Clone>(
     tokens: &mut OrdMap<Digest, T>,
     end_of: fn(&mut T) -> &mut Timestamp,

@@ -1,4 +1,5 @@
-//! Records which servers and datacenters are polled by partners, and since when they all serve a rotation's new root.
+//! Records which servers and datacenters are polled by partners (federated trust domains), and since when all of them
+//! have served a rotation's new root.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,17 +14,19 @@ use crate::{
 };
 
 impl State {
-    /// The replicated state of the partner wait.
+    /// Returns the replicated state of the partner wait, which delays a new root's activation until partners can have
+    /// fetched it.
     pub fn partner_polling(&self) -> &PartnerPolling {
         &self.partner_polling
     }
 
-    /// The longest refresh hint among the recorded hosts, or `None` if partners poll none of them.
+    /// Returns the longest refresh hint among the recorded hosts, or `None` if partners poll none of them.
     pub fn longest_refresh_hint(&self) -> Option<Duration> {
         self.partner_polling.refresh_hints.values().copied().max()
     }
 
-    /// The command that records a host's refresh hint, or `None` if it is up to date or the feature level is too low.
+    /// Returns the command that records a host's refresh hint, or `None` if the hint is up to date or the feature level
+    /// is too low.
     pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
         let is_changed = self.partner_polling.refresh_hints.get(&host).copied() != refresh_hint;
         (is_changed && self.supports(PARTNER_WAIT)).then_some(Command::AnnounceRefreshHint { host, refresh_hint })
@@ -66,7 +69,8 @@ impl State {
         Arc::make_mut(&mut self.partner_polling).refresh_hints.remove(host);
     }
 
-    /// Restarts the wait if `host` is polled and has just received the new root: its partners could not fetch the root earlier.
+    /// Restarts the partner wait if `host` is polled and has just received the new root, because its partners could not
+    /// fetch the root earlier.
     pub(super) fn note_root_arrival(
         &mut self,
         change: &mut Change,
@@ -79,7 +83,8 @@ impl State {
         }
     }
 
-    /// Counts the wait of the current rotation from now. No hint is recorded below [`PARTNER_WAIT`], so nothing is written there.
+    /// Restarts the current rotation's partner wait from now. Below the feature level [`PARTNER_WAIT`] no hints are
+    /// recorded, so this writes nothing.
     pub(super) fn restart_partner_wait(&mut self, change: &mut Change) {
         let is_waiting = self.awaited_root().is_some() && self.longest_refresh_hint().is_some();
         if let Some(id) = self.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
@@ -88,7 +93,7 @@ impl State {
         }
     }
 
-    /// The root that the current rotation has published and not yet activated.
+    /// Returns the root that the current rotation has published but not yet activated.
     fn awaited_root(&self) -> Option<&Root> {
         let root = self.mesh.find(&self.rotation.as_ref()?.root?)?;
         (root.phase == RootPhase::Prepared).then_some(root)

@@ -1,4 +1,5 @@
-//! Other datacenters and agents say which feature level they read: once, and again when their release changes.
+//! Records the feature level that each other datacenter and each agent can read. They report it once, and again when
+//! their release changes.
 
 use super::{Change, State, check};
 use crate::{
@@ -29,7 +30,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Whether this reader is recorded: what it has said goes with it.
+    /// Returns whether this datacenter or agent is registered. Its reported feature level is deleted when it is
+    /// removed.
     pub(super) fn is_known_reader(&self, reader: &Reader) -> bool {
         match reader {
             Reader::Datacenter(name, cluster) => self.datacenter(name).is_some_and(|other| other.cluster == *cluster),

@@ -1,4 +1,5 @@
-//! The state as a stream of records: the form in which snapshots hold it. Lookups are not in it; they are rebuilt.
+//! Converts the state to and from the stream of records that snapshots store. Lookup indexes are not stored; they are
+//! rebuilt on restore.
 
 mod grants;
 
@@ -36,185 +37,175 @@ use crate::{
     x509::dns_name::DnsName,
 };
 
-/// The highest counter that is taken from a snapshot: none gets there by counting, and one more always fits.
+/// The highest counter value accepted from a snapshot. No real counter reaches it, and incrementing it cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 2;
 
-/// The numbers of a state that stand alone.
+/// The snapshot header: counters and other values that belong to no table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateHead {
     /// The index of the last applied entry.
     pub index: u64,
-    /// The latest stamp.
+    /// The cluster time of the last applied entry.
     pub now: Timestamp,
-    /// The id that the next admitted server gets.
+    /// The node ID for the next admitted server.
     pub next_node: NodeId,
-    /// The number of the mesh CA's last activation.
+    /// The number of the mesh CA's latest root activation.
     pub mesh_activation: u64,
-    /// The number of the server CA's last activation.
+    /// The number of the server CA's latest root activation.
     pub server_activation: u64,
-    /// The head of the issuance log.
+    /// The head of the issuance log's hash chain.
     pub issuance_head: Digest,
-    /// How many leaves were ever recorded.
+    /// The total number of leaves ever recorded.
     pub issuance_length: u64,
-    /// The entry that made the first management token.
+    /// The revision that created the first management token.
     pub acl_bootstrapped: Revision,
-    /// The CA configuration.
     pub config: StoredCaConfig,
 }
 
-/// One record of a state. The first is always the head.
+/// One record in a snapshot. The first record is always the header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StateRecord {
-    /// The numbers that stand alone.
+    /// The snapshot header.
     Head(StateHead),
-    /// The datacenter.
+    /// This datacenter's identity, feature level and halt flag.
     Cluster(Arc<Cluster>),
-    /// A server.
+    /// A server in this datacenter.
     Member(Arc<Member>),
-    /// What stays of a removed server.
+    /// The tombstone of a removed server.
     RemovedMember(RemovedMember),
-    /// A join token.
     JoinToken(JoinToken),
-    /// A root.
+    /// A root of the mesh CA or the server CA.
     Root(Ca, Arc<Root>),
-    /// An issuer.
     Issuer(Arc<Issuer>),
-    /// A request for an issuer.
+    /// A server's pending CSR for an issuer.
     IssuerRequest(Arc<IssuerRequest>),
-    /// A recorded leaf.
+    /// A leaf certificate's entry in the issuance log.
     Issuance(IssuanceRecord),
-    /// A token.
+    /// An ACL token.
     Token(Arc<Token>),
-    /// A policy.
+    /// An ACL policy.
     Policy(Arc<Policy>),
-    /// The entry that changed a table last.
+    /// The revision of the last change to a table.
     Modified(WatchKey, Revision),
-    /// This datacenter is a secondary; the name of the primary.
+    /// The name of the primary datacenter. Present only in a secondary.
     Primary(Name),
     /// Another datacenter.
     Datacenter(Arc<Datacenter>),
-    /// A federation token.
     FederationToken(FederationToken),
     /// An issuer that was signed for another datacenter.
     RemoteIssuer(Arc<RemoteIssuer>),
-    /// How far a table of the primary is followed.
+    /// The replication progress for one of the primary's tables.
     Followed(Table, Progress),
-    /// The last change of a record that other datacenters follow.
+    /// A replication history entry: the revision of the last change to one record.
     Changed(Table, Revision, Uuid),
-    /// The last revision of which such a change is forgotten.
+    /// The latest revision that was dropped from a table's replication history.
     Forgotten(Table, Revision),
-    /// The servers of another datacenter.
+    /// The server list of another datacenter.
     ServersOf(Name, KnownServers),
-    /// A token of the primary behind which a local one stands.
+    /// A global token that is shadowed by a local token with the same accessor ID or secret.
     HiddenToken(Arc<Token>),
-    /// An agent.
     Agent(Arc<Agent>),
-    /// An agent token.
     AgentToken(AgentToken),
-    /// An intention.
     Intention(Arc<Intention>),
-    /// A revoked leaf.
+    /// A revoked leaf certificate.
     Revocation(Arc<Revocation>),
-    /// What a server said of the bundles that its agents have.
+    /// A server's report of the trust bundle revision that its agents have received.
     Acknowledgement(Acknowledgement),
-    /// A revoked issuer.
     RevokedIssuer(Arc<RevokedIssuer>),
-    /// The rotation under way.
+    /// The rotation in progress.
     Rotation(Arc<Rotation>),
-    /// The rotation before.
+    /// The previous rotation.
     LastRotation(Arc<LastRotation>),
-    /// What was left under a root when issuing went away from it.
+    /// The expiry of the last leaf under a root, recorded when issuance switched to another root.
     Fence(Fence),
-    /// A retired root that is marked as not to be relied on.
+    /// A retired root that should no longer be relied on.
     TaintedRoot(TaintedRoot),
-    /// What another datacenter has said of where it is.
+    /// The rotation status that another datacenter last reported.
     Standing(Name, Arc<HeardStanding>),
-    /// An activation of the primary that this datacenter does not issue under yet.
+    /// A root activation that this secondary has received from the primary but has not applied yet.
     HeardActivation(HeardActivation),
-    /// Whether the primary has halted every datacenter.
+    /// Whether the primary has halted issuance in all datacenters.
     PrimaryHalted(bool),
-    /// How often the root is rotated by itself.
+    /// The interval between scheduled root rotations.
     RotationPeriod(Duration),
-    /// Which feature level another datacenter or an agent reads.
+    /// The feature level that another datacenter or an agent can read.
     Reader(Reader, FeatureLevel),
-    /// The log's time beside the servers' clocks.
+    /// The offset of cluster time from the servers' clocks, and its recorded jumps.
     Clock(Arc<LogClock>),
-    /// The rotation that was taken back last.
+    /// The most recently rolled back rotation.
     TakenBack(Arc<LastRotation>),
-    /// A server in other hands.
     CompromisedServer(Arc<CompromisedServer>),
-    /// Who made a join token.
+    /// The accessor of the ACL token that created a join token.
     JoinTokenBy(Digest, AccessorId),
-    /// Who made the token with which a server has joined.
+    /// The accessor of the ACL token that created the join token with which a server joined.
     AdmittedBy(NodeId, AccessorId),
-    /// A role.
+    /// An ACL role or a namespace.
     Role(Arc<Role>),
-    /// The words in which the CA configuration was written.
+    /// The CA configuration as the client wrote it.
     WrittenCaConfig(Arc<WrittenCaConfig>),
-    /// The order in which the sources of a destination were written.
+    /// The order in which a destination's intention sources were written.
     SourceOrder(Party, Arc<[Party]>),
-    /// An auth method.
     AuthMethod(Arc<AuthMethod>),
-    /// A binding rule.
     BindingRule(Arc<BindingRule>),
-    /// The DNS names of a recorded leaf, by its sequence; they come before the leaf.
+    /// The DNS names of a recorded leaf, keyed by its sequence number. This record precedes the leaf's record.
     NamesOfIssuance(u64, BTreeSet<DnsName>),
-    /// The DNS names of a service.
+    /// The DNS names assigned to a service.
     ServiceNames(Arc<ServiceNames>),
-    /// A CA provider outside of the servers.
+    /// An external CA provider.
     OutsideProvider(Arc<OutsideProvider>),
-    /// The root that waits for a company's signature.
+    /// The pending root that awaits an external CA's signature.
     RequestedRoot(Arc<RequestedRoot>),
-    /// A key of JWT-SVIDs.
+    /// A JWT-SVID signing key.
     JwtKey(Arc<JwtKey>),
-    /// The bundle of another trust domain.
+    /// The bundle of a federated trust domain.
     FederatedBundle(Arc<FederatedBundle>),
-    /// Which bundle of this trust domain it is.
+    /// The sequence number and content digest of this trust domain's bundle.
     BundleVersion(BundleVersion),
-    /// Who talks to whom.
+    /// The observed traffic between one source and one destination.
     Flow(Arc<Flow>),
-    /// The entry that removed a server.
+    /// The revision that removed a server.
     RemovedBy(NodeId, Revision),
-    /// The state of the partner wait.
+    /// The state of the partner wait, which delays a root's activation until federated trust domains can have fetched
+    /// it.
     PartnerPolling(Arc<PartnerPolling>),
     /// The public key of a root that can never be used again.
     BannedRootKey(KeyId),
 }
 
-/// Records that are no state.
+/// An error for snapshot records that do not form a valid state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecords {
-    /// The first record is not the head, or there is none.
-    #[error("the records do not begin with the head")]
+    /// The snapshot is empty, or its first record is not the header.
+    #[error("the snapshot does not start with a header record")]
     NoHead,
-    /// A second head.
-    #[error("there is a second head among the records")]
+    #[error("the snapshot contains more than one header record")]
     SecondHead,
-    /// Two records where there can be one.
-    #[error("{what} is there twice")]
+    /// A record that must be unique appears twice.
+    #[error("{what} appears twice in the snapshot")]
     Twice {
-        /// What both are.
+        /// A description of the duplicated record.
         what: String,
     },
-    /// Two records that no state has together.
-    #[error("{what} cannot be: {reason}")]
+    /// A record contradicts the rest of the snapshot.
+    #[error("{what} is inconsistent with the rest of the snapshot: {reason}")]
     Contradiction {
-        /// The record.
+        /// A description of the record.
         what: String,
-        /// What speaks against it.
         reason: String,
     },
-    /// A record that the issuance log cannot have.
+    /// An invalid issuance log record.
     #[error(transparent)]
     Issuance(#[from] BadIssuance),
 }
 
 impl State {
-    /// The state's records, the head first, each table in its own order: equal states give equal records.
+    /// Returns the state's records: the header first, then each table in its key order. Equal states produce identical
+    /// records.
     pub fn to_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
         let polling = Some(&self.partner_polling).filter(|polling| ***polling != PartnerPolling::default());
-        // Boxed: a chain of fifty iterators is a type of 18 KB, slow to compile, and each record passes all of its links.
+        // The iterators are boxed because chaining fifty of them produces an 18 KB type that is slow to compile, and
+        // every record would pass through the whole chain.
         let tables: Vec<Box<dyn Iterator<Item = StateRecord> + Send + '_>> = vec![
             Box::new(std::iter::once(self.head_record())),
             Box::new(self.cluster.iter().cloned().map(StateRecord::Cluster)),
@@ -287,13 +278,13 @@ impl State {
         tables.into_iter().flatten()
     }
 
-    /// The state that these records are of.
+    /// Rebuilds a state from snapshot records.
     pub fn from_records(records: impl IntoIterator<Item = StateRecord>) -> Result<Self, BadRecords> {
         let mut records = records.into_iter();
         let Some(StateRecord::Head(head)) = records.next() else { return Err(BadRecords::NoHead) };
         let counters = [head.next_node.0, head.mesh_activation, head.server_activation, head.issuance_length];
         if let Some(last) = counters.into_iter().find(|counter| *counter > COUNTER_MAX) {
-            return Err(contradiction("the head", format!("its counter {last} is above {COUNTER_MAX}")));
+            return Err(contradiction("the header", format!("its counter {last} exceeds {COUNTER_MAX}")));
         }
         let mut state = Self::from_head(&head);
         let mut holders = BTreeSet::new();
@@ -302,10 +293,10 @@ impl State {
         }
         state.note_capitals();
         if let Some(sequence) = state.issuances.names_without_record() {
-            return Err(contradiction(format!("the DNS names of the issuance {sequence}"), "there is no such record"));
+            return Err(contradiction(format!("the DNS name list of issuance {sequence}"), "that issuance record does not exist"));
         }
         if state.cluster.is_none() && state.to_records().nth(1).is_some() {
-            return Err(contradiction("a state without a datacenter", "it has records"));
+            return Err(contradiction("a missing datacenter record", "other records are present"));
         }
         Ok(state)
     }
@@ -342,7 +333,7 @@ impl State {
     fn put_record(&mut self, record: StateRecord, holders: &mut BTreeSet<Arc<Holder>>) -> Result<(), BadRecords> {
         match record {
             StateRecord::Head(_) => Err(BadRecords::SecondHead),
-            StateRecord::Cluster(cluster) => once("the datacenter", self.cluster.replace(cluster)),
+            StateRecord::Cluster(cluster) => once("the datacenter record", self.cluster.replace(cluster)),
             StateRecord::Member(member) => self.put_member(member),
             StateRecord::RemovedMember(removed) => self.put_removed_member(removed),
             StateRecord::JoinToken(token) => once("a join token", self.join_tokens.insert(token.secret, token)),
@@ -355,7 +346,7 @@ impl State {
             StateRecord::Token(token) => self.put_token_record(token),
             StateRecord::Policy(policy) => self.put_policy_record(policy),
             StateRecord::Modified(key, revision) => once("a table's revision", self.modified.insert(key, revision)),
-            StateRecord::Primary(primary) => once("the primary", self.primary.replace(primary)),
+            StateRecord::Primary(primary) => once("the name of the primary datacenter", self.primary.replace(primary)),
             StateRecord::Datacenter(other) => self.put_datacenter_record(other),
             StateRecord::FederationToken(token) => {
                 once("a federation token", self.federation_tokens.insert(token.secret, token))
@@ -363,7 +354,7 @@ impl State {
             StateRecord::RemoteIssuer(issuer) => {
                 once("an issuer of another datacenter", self.remote_issuers.insert(issuer.id, issuer))
             }
-            StateRecord::Followed(table, progress) => once("a followed table", self.followed.insert(table, progress)),
+            StateRecord::Followed(table, progress) => once("a table's replication progress", self.followed.insert(table, progress)),
             StateRecord::Changed(table, revision, key) => self.put_changed_record(table, revision, key),
             StateRecord::Forgotten(table, revision) => self.put_forgotten_record(table, revision),
             StateRecord::HiddenToken(token) => self.put_hidden_token_record(token),
@@ -374,21 +365,21 @@ impl State {
             StateRecord::Intention(intention) => self.put_intention_record(intention),
             StateRecord::Acknowledgement(told) => self.put_acknowledgement_record(told),
             StateRecord::RevokedIssuer(revoked) => once("a revoked issuer", self.revoked_issuers.put(revoked)),
-            StateRecord::Rotation(rotation) => once("the rotation", self.rotation.replace(rotation)),
-            StateRecord::LastRotation(last) => once("the rotation before", self.last_rotation.replace(last)),
-            StateRecord::TakenBack(taken) => once("the rotation that was taken back", self.taken_back.replace(taken)),
+            StateRecord::Rotation(rotation) => once("the rotation in progress", self.rotation.replace(rotation)),
+            StateRecord::LastRotation(last) => once("the previous rotation", self.last_rotation.replace(last)),
+            StateRecord::TakenBack(taken) => once("the rolled back rotation", self.taken_back.replace(taken)),
             StateRecord::CompromisedServer(server) => {
                 let key = (server.datacenter.clone(), server.node);
-                once("a server in other hands", self.compromised.insert(key, server))
+                once("a compromised server", self.compromised.insert(key, server))
             }
             StateRecord::JoinTokenBy(secret, maker) => {
-                once("who made a join token", self.join_token_makers.insert(secret, maker))
+                once("the creator of a join token", self.join_token_makers.insert(secret, maker))
             }
             StateRecord::AdmittedBy(node, maker) => {
-                once("by whose token a server has joined", self.admitted_by.insert(node, maker))
+                once("the creator of a server's join token", self.admitted_by.insert(node, maker))
             }
             StateRecord::RemovedBy(node, entry) => once("the removal of a server", self.removed_by.insert(node, entry)),
-            StateRecord::Fence(fence) => once("a fence", self.fences.insert(fence.root, fence)),
+            StateRecord::Fence(fence) => once("the issuance fence of a retired root", self.fences.insert(fence.root, fence)),
             StateRecord::TaintedRoot(tainted) => once("a tainted root", self.tainted.insert(tainted.root, tainted)),
             StateRecord::Standing(name, heard) => self.put_standing_record(name, heard),
             StateRecord::HeardActivation(heard) => self.put_heard_activation_record(heard),
@@ -396,7 +387,7 @@ impl State {
             StateRecord::Reader(reader, reads) => self.put_reader_record(reader, reads),
             StateRecord::Clock(clock) => {
                 let former = std::mem::replace(&mut self.clock, clock);
-                once("what is known of clocks", Some(former).filter(|former| **former != LogClock::default()))
+                once("the cluster time record", Some(former).filter(|former| **former != LogClock::default()))
             }
             StateRecord::Role(role) => self.put_role_record(role),
             StateRecord::AuthMethod(method) => {
@@ -407,35 +398,35 @@ impl State {
                 once("the order of a destination's sources", self.source_orders.insert(destination, sources))
             }
             StateRecord::WrittenCaConfig(written) => {
-                once("the words of the CA configuration", self.written_config.replace(written))
+                once("the submitted text of the CA configuration", self.written_config.replace(written))
             }
             StateRecord::NamesOfIssuance(sequence, names) => {
                 let former = self.issuances.restore_names(sequence, names);
-                once("the DNS names of an issuance", former.then_some(()))
+                once("the DNS name list of an issuance", former.then_some(()))
             }
             StateRecord::ServiceNames(record) => {
                 let former = self.named_services.of_key(record.key()).cloned();
                 self.named_services.put(record);
-                once("the DNS names of a service", former)
+                once("the DNS name list of a service", former)
             }
             StateRecord::OutsideProvider(provider) => {
                 let former = Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), provider);
                 once("a CA provider", former)
             }
             StateRecord::RequestedRoot(requested) => {
-                once("the request for a root's certificate", self.requested_root.replace(requested))
+                once("the pending root CSR", self.requested_root.replace(requested))
             }
             StateRecord::JwtKey(key) => {
-                once("a key of JWT-SVIDs", self.jwt_keys.insert(JwtKey::key_of(&key.public_key.id), key))
+                once("a JWT-SVID signing key", self.jwt_keys.insert(JwtKey::key_of(&key.public_key.id), key))
             }
             StateRecord::FederatedBundle(bundle) => {
                 let key = FederatedBundle::key_of(&bundle.trust_domain);
                 once("the bundle of another trust domain", self.federated_bundles.insert(key, bundle))
             }
             StateRecord::BundleVersion(version) => {
-                once("the number of the bundle", self.bundle_version.replace(version))
+                once("the trust bundle's sequence number", self.bundle_version.replace(version))
             }
-            StateRecord::Flow(flow) => once("who talks to whom", self.flows.put(Arc::unwrap_or_clone(flow))),
+            StateRecord::Flow(flow) => once("a traffic record", self.flows.put(Arc::unwrap_or_clone(flow))),
             StateRecord::BannedRootKey(key) => once("a banned root key", self.banned_root_keys.insert(key)),
             StateRecord::PartnerPolling(polling) => {
                 let former = std::mem::replace(&mut self.partner_polling, polling);
@@ -451,7 +442,7 @@ impl State {
     fn put_member(&mut self, member: Arc<Member>) -> Result<(), BadRecords> {
         self.check_given(member.node)?;
         if self.members.values().any(|other| other.name == member.name || other.store == member.store) {
-            return Err(BadRecords::Twice { what: format!("the name or the store of server {}", member.node) });
+            return Err(BadRecords::Twice { what: format!("the name or Raft store ID of server {}", member.node) });
         }
         once("a server", self.members.insert(member.node, member))
     }
@@ -459,28 +450,30 @@ impl State {
     fn put_removed_member(&mut self, removed: RemovedMember) -> Result<(), BadRecords> {
         self.check_given(removed.node)?;
         if self.members.contains_key(&removed.node) {
-            return Err(contradiction(format!("the removed server {}", removed.node), "it is a member"));
+            return Err(contradiction(format!("the removed server {}", removed.node), "it is also listed as a member"));
         }
         once("a removed server", self.removed.insert(removed.node, removed))
     }
 
-    /// Ids are given in ascending order: none that is in use may be given again.
+    /// Checks that a node ID is below the next ID to assign. IDs are assigned in ascending order, so a higher one would
+    /// later be assigned twice.
     fn check_given(&self, node: NodeId) -> Result<(), BadRecords> {
         if (1..self.next_node).contains(&node.0) {
             return Ok(());
         }
-        Err(contradiction(format!("server {node}"), format!("the next id is {}", self.next_node)))
+        Err(contradiction(format!("server {node}"), format!("its ID is out of range, because the next ID to assign is {}", self.next_node)))
     }
 
     fn put_root_record(&mut self, ca: Ca, root: Arc<Root>) -> Result<(), BadRecords> {
         let set = self.roots_mut(ca);
         let (id, phase) = (root.made.id, root.phase);
-        // A secondary may have missed a rotation that the next one has followed: then two are prepared.
+        // Only the active phase must be unique. A secondary that missed a rotation can have two prepared roots once the
+        // next one starts.
         if phase == RootPhase::Active && set.active().is_some() {
             return Err(contradiction(format!("root {id}"), format!("another root is {} too", phase.as_str())));
         }
         if root.activation > set.activation {
-            let reason = format!("its activation {} is after the last one, {}", root.activation, set.activation);
+            let reason = format!("its activation {} is later than the latest activation {}", root.activation, set.activation);
             return Err(contradiction(format!("root {id}"), reason));
         }
         once("a root", set.roots.insert(id, root))
@@ -488,16 +481,16 @@ impl State {
 
     fn put_datacenter_record(&mut self, other: Arc<Datacenter>) -> Result<(), BadRecords> {
         if self.datacenters.values().any(|known| known.cluster == other.cluster) {
-            return Err(BadRecords::Twice { what: format!("the cluster of datacenter {}", other.name) });
+            return Err(BadRecords::Twice { what: format!("the cluster ID of datacenter {}", other.name) });
         }
         once("a datacenter", self.datacenters.insert(other.name.clone(), other))
     }
 
     fn put_servers_record(&mut self, name: Name, servers: KnownServers) -> Result<(), BadRecords> {
         if !self.datacenters.contains_key(&name) {
-            return Err(contradiction(format!("the servers of datacenter {name}"), "there is no such datacenter"));
+            return Err(contradiction(format!("the server list of datacenter {name}"), "that datacenter does not exist"));
         }
-        once("the servers of a datacenter", self.servers_of.insert(name, servers))
+        once("the server list of a datacenter", self.servers_of.insert(name, servers))
     }
 
     fn put_revocation_record(&mut self, revocation: Arc<Revocation>) -> Result<(), BadRecords> {
@@ -516,42 +509,42 @@ impl State {
 
     fn put_acknowledgement_record(&mut self, told: Acknowledgement) -> Result<(), BadRecords> {
         if !self.members.contains_key(&told.node) {
-            return Err(contradiction(format!("the acknowledgement of server {}", told.node), "it is no member"));
+            return Err(contradiction(format!("the trust bundle acknowledgement of server {}", told.node), "that server is not a member"));
         }
-        once("the acknowledgement of a server", self.acknowledgements.insert(told.node, told))
+        once("a server's trust bundle acknowledgement", self.acknowledgements.insert(told.node, told))
     }
 
     fn put_standing_record(&mut self, name: Name, heard: Arc<HeardStanding>) -> Result<(), BadRecords> {
         if !self.datacenters.contains_key(&name) {
-            return Err(contradiction(format!("where datacenter {name} is"), "there is no such datacenter"));
+            return Err(contradiction(format!("the rotation status of datacenter {name}"), "that datacenter does not exist"));
         }
-        once("where a datacenter is", self.standings.insert(name, heard))
+        once("the rotation status of a datacenter", self.standings.insert(name, heard))
     }
 
     fn put_reader_record(&mut self, reader: Reader, reads: FeatureLevel) -> Result<(), BadRecords> {
         if !self.is_known_reader(&reader) {
-            return Err(contradiction(format!("the feature level of {reader:?}"), "it is not recorded"));
+            return Err(contradiction(format!("the feature level of {reader:?}"), "that datacenter or agent is not registered"));
         }
-        once("a reader's feature level", self.readers.insert(reader, reads))
+        once("the feature level of a datacenter or agent", self.readers.insert(reader, reads))
     }
 
     fn put_heard_activation_record(&mut self, heard: HeardActivation) -> Result<(), BadRecords> {
         if heard.activation <= self.mesh.activation || self.mesh.find(&heard.root).is_none() {
-            let reason = format!("the last one here is {}, or its root is not there", self.mesh.activation);
-            return Err(contradiction(format!("the activation {} that was heard of", heard.activation), reason));
+            let reason = format!("it is not later than the applied activation {}, or its root is missing", self.mesh.activation);
+            return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
         }
-        once("an activation that was heard of", self.heard_activation.replace(heard))
+        once("the pending root activation", self.heard_activation.replace(heard))
     }
 
     fn put_changed_record(&mut self, table: Table, revision: Revision, key: Uuid) -> Result<(), BadRecords> {
         let index = self.index;
         let Some(history) = self.histories.of_mut(table) else { return Err(no_history(table)) };
         if history.contains(key) {
-            return Err(BadRecords::Twice { what: format!("the last change of {key} in the table {table}") });
+            return Err(BadRecords::Twice { what: format!("the last change to {key} in table {table}") });
         }
         if revision < history.forgotten() || revision.0 > index {
-            let reason = format!("it is not between the forgotten {} and the last index {index}", history.forgotten());
-            return Err(contradiction(format!("the change {revision} in the table {table}"), reason));
+            let reason = format!("it is not between the start of the retained history ({}) and the last index ({index})", history.forgotten());
+            return Err(contradiction(format!("the change at revision {revision} in table {table}"), reason));
         }
         history.note(revision, key);
         Ok(())
@@ -560,7 +553,7 @@ impl State {
     fn put_forgotten_record(&mut self, table: Table, revision: Revision) -> Result<(), BadRecords> {
         let Some(history) = self.histories.of_mut(table) else { return Err(no_history(table)) };
         if history.forgotten() > Revision(0) || history.entries().next().is_some() {
-            return Err(BadRecords::Twice { what: format!("what is forgotten of the table {table}") });
+            return Err(BadRecords::Twice { what: format!("the start of the retained history of table {table}") });
         }
         history.set_forgotten(revision);
         Ok(())
@@ -572,7 +565,7 @@ fn once<T>(what: &str, former: Option<T>) -> Result<(), BadRecords> {
 }
 
 fn no_history(table: Table) -> BadRecords {
-    contradiction(format!("a change in the table {table}"), "it is followed as a whole")
+    contradiction(format!("a history record for table {table}"), "that table is always replicated in full and has no history")
 }
 
 fn contradiction(what: impl Into<String>, reason: impl Into<String>) -> BadRecords {

@@ -1,4 +1,5 @@
-//! What a secondary takes over of a primary whose roots it must refuse: the switches. Issuing that is halted everywhere halts there too.
+//! Handles a secondary that must reject the primary's roots. The secondary still replicates the halt flag and the
+//! tainted roots, so a global halt also stops issuance there.
 
 use super::State;
 use crate::{
@@ -8,29 +9,30 @@ use crate::{
     rotation::TaintedRoot,
 };
 
-/// Why the primary's roots are refused.
+/// The reason why a secondary rejects the primary's roots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedRoots {
-    /// The reason.
     pub reason: Rejection,
-    /// Whether the primary has forgotten an activation that this datacenter follows.
+    /// Whether the primary has lost an activation that this datacenter has already received, for example after a
+    /// restore from backup.
     pub is_forgotten: bool,
 }
 
 impl State {
-    /// In a secondary: why the primary's roots would not be taken over; `None`: they would.
+    /// Returns why this secondary would reject the primary's roots, or `None` if it would accept them.
     pub fn refuses_roots(&self, ca: &CaTable) -> Option<RefusedRoots> {
         let reason = self.check_ca(ca).err()?;
         Some(RefusedRoots { reason, is_forgotten: ca.activation < self.received_activation() })
     }
 
-    /// In a secondary: the last activation that it has received, whether it issues under its root already or not.
+    /// Returns the number of the last activation that this secondary has received, whether or not it issues under that
+    /// root yet.
     pub(super) fn received_activation(&self) -> u64 {
         self.heard_activation.map_or(self.mesh.activation, |heard| heard.activation)
     }
 
-    /// The primary's switches, with the roots and the configuration that are here in the place of the refused ones: following that changes
-    /// the switches alone.
+    /// Builds a change that applies only the primary's halt flag and tainted roots. The rejected roots and
+    /// configuration are replaced with the local ones.
     pub fn switches_alone(&self, refused: &CaTable, switches: &Switches) -> Change {
         let ca = CaTable {
             trust_domain: self.cluster().map_or_else(|| refused.trust_domain.clone(), |own| own.trust_domain.clone()),
@@ -38,14 +40,16 @@ impl State {
             roots: self.mesh.bundle().iter().map(|root| self.as_received(root)).collect(),
             activation: self.received_activation(),
         };
-        // Of a root that it does not have, the primary cannot say that it is to be relied on.
+        // Keep the local taint on any root that the primary does not have, because the primary cannot know that the
+        // root is safe.
         let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.made.id == tainted.root);
         let own = self.tainted_roots().filter(|tainted| !is_known(tainted)).cloned();
         let tainted = switches.tainted.iter().cloned().chain(own).collect();
         Change::CaAndSwitches(Box::new(ca), Switches { tainted, ..switches.clone() })
     }
 
-    /// A root as the primary has told it: an activation that this datacenter does not follow yet has another root active there.
+    /// Returns a root with the phase that the primary reported. While an activation is pending here, the primary's
+    /// active root differs from the local one.
     fn as_received(&self, root: &Root) -> Root {
         let phase = match (&self.heard_activation, root.phase) {
             (Some(heard), _) if heard.root == root.made.id => RootPhase::Active,

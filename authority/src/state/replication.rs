@@ -1,4 +1,5 @@
-//! A secondary takes over what its leader heard of the primary: one table a command, with the point up to which it is followed then.
+//! Applies the changes that a secondary's leader has received from the primary. Each command updates one table and
+//! advances its replication cursor.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -36,10 +37,11 @@ impl State {
         let progress = self.progress(*table);
         if progress.cursor != *from {
             let (expected, found) = (from.revision, progress.cursor.revision);
-            // While a whole table is read its revision rests.
+            // The cursor's revision does not advance during a full resync, so equal revisions mean that the page
+            // differs.
             let what = match expected == found {
-                true => format!("the followed table `{table}`, of which another part was read,"),
-                false => format!("the followed table `{table}`"),
+                true => format!("the resync position in the replicated table `{table}`"),
+                false => format!("the replicated table `{table}`"),
             };
             return Err(Rejection::Conflict { what, expected, found });
         }
@@ -79,7 +81,7 @@ impl State {
             federation::Change::Revocations { put, .. } => self.follow_revocations(change, put),
             federation::Change::RevokedIssuers(all) => self.follow_revoked_issuers(change, all),
         }
-        // A part says nothing of what is missing: a token that was deleted may be in the rest.
+        // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
         let heard_at = if *is_all { change.now } else { progress.heard_at };
         self.followed.insert(*table, Progress { cursor: *to, heard_at });
         change.touch(WatchKey::Followed);
@@ -88,15 +90,15 @@ impl State {
 
     fn check_primary_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
         let Some(name) = self.primary() else {
-            return Err(check::invalid("what was followed", "this datacenter is the primary"));
+            return Err(check::invalid("the replicated data", "this datacenter is the primary"));
         };
         match self.datacenters.get(name) {
             Some(primary) if primary.cluster == *cluster => Ok(()),
-            _ => Err(check::invalid(format!("what was followed of the cluster {cluster}"), "it is not the primary")),
+            _ => Err(check::invalid(format!("the data replicated from cluster {cluster}"), "that cluster is not the primary")),
         }
     }
 
-    /// Everything that could be wrong, before anything is changed.
+    /// Validates a replicated change completely before any state is modified.
     fn check_heard(&self, table: Table, heard: &federation::Change) -> Result<(), Rejection> {
         match (heard, table) {
             (federation::Change::Nothing, _) => Ok(()),
@@ -105,7 +107,7 @@ impl State {
                 check::at_most("tainted roots", switches.tainted.len(), ROOTS_MAX)?;
                 let mut reasons = switches.tainted.iter().map(|tainted| &tainted.reason);
                 reasons
-                    .try_for_each(|reason| check::text("the reason why a root is tainted", reason, REASON_BYTES_MAX))?;
+                    .try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
                 self.check_ca(ca)
             }
             (federation::Change::Datacenters(datacenters), Table::Datacenters) => {
@@ -126,7 +128,8 @@ impl State {
                 self.check_followed_trust(keys, bundles)
             }
             (federation::Change::Tokens { put, .. }, Table::Tokens) => {
-                // Those that the primary has deleted meanwhile may still be here; the local ones of this datacenter count, too.
+                // Allow twice the limit: tokens that the primary has deleted may still be present here, and local
+                // tokens count too.
                 let is_new = |token: &&Token| {
                     !self.has_global_token(token.accessor) && !self.hidden_tokens.contains_key(&token.accessor)
                 };
@@ -137,7 +140,7 @@ impl State {
             (federation::Change::Intentions { put, .. }, Table::Intentions) => self.check_followed_intentions(put),
             (federation::Change::Revocations { put, .. }, Table::Revocations) => self.check_followed_revocations(put),
             (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => self.check_followed_issuers(all),
-            _ => Err(check::invalid(format!("what was followed of the table `{table}`"), "it is of another table")),
+            _ => Err(check::invalid(format!("the replicated change for table `{table}`"), "it belongs to another table")),
         }
     }
 
@@ -145,26 +148,26 @@ impl State {
         if let Some(cluster) = &self.cluster
             && cluster.trust_domain != ca.trust_domain
         {
-            let reason = format!("this datacenter's is `{}`, and it never changes", cluster.trust_domain);
+            let reason = format!("this datacenter's trust domain is `{}` and cannot be changed", cluster.trust_domain);
             return Err(check::invalid(format!("the primary's trust domain `{}`", ca.trust_domain), reason));
         }
         ca.config.validate().map_err(Rejection::BadCaConfig)?;
         check::at_most("roots", ca.roots.len(), ROOTS_MAX)?;
         let activation = self.received_activation();
         if ca.activation < activation {
-            let reason = format!("this datacenter has followed activation {activation} already");
-            return Err(check::invalid(format!("the primary's activation {}", ca.activation), reason));
+            let reason = format!("this datacenter has already received the later activation {activation}");
+            return Err(check::invalid(format!("the primary's root activation {}", ca.activation), reason));
         }
         let active = ca.roots.iter().filter(|root| root.phase == RootPhase::Active).count();
         if active > 1 {
-            return Err(check::invalid("the primary's roots", "more than one of them is active"));
+            return Err(check::invalid("the primary's root list", "more than one root is active"));
         }
         for root in &ca.roots {
             if root.made.sealed_key.is_some() || root.activation > ca.activation {
-                let reason = "it comes with a sealed key, or was activated after the last activation";
+                let reason = "it includes a sealed key, or its activation number is higher than the primary's latest";
                 return Err(check::invalid(format!("root {}", root.made.id), reason));
             }
-            // It may have ended: the primary keeps it until nothing depends on it.
+            // Do not check expiry: the primary keeps an expired root until nothing depends on it.
             check_root_form(&root.made)?;
         }
         Ok(())
@@ -194,9 +197,11 @@ impl State {
         }
     }
 
-    /// Whether an activation of the primary is not this datacenter's yet: its own agents must have the root before, and its own servers
-    /// an issuer under it. There is nobody who would have to learn of the first root that it hears of; and where the one that was active
-    /// here has left the bundle meanwhile, nothing is left that it could go on under.
+    /// Returns whether this secondary must defer the primary's root activation until its agents have the new root and
+    /// its servers have issuers under it.
+    ///
+    /// The first root is activated immediately, because no agent trusts an earlier one. A new root is also activated
+    /// immediately if the locally active root has left the trust bundle, because no other root could issue.
     fn waits_for(&self, ca: &CaTable) -> bool {
         let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
@@ -208,7 +213,7 @@ impl State {
         let found = self.mesh.find(&heard.made.id).cloned();
         let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
         if self.heard_activation.is_some() {
-            // Until issuing flips here, the root that was active stays so, and the new one is prepared.
+            // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
             let here = found.as_ref().map(|found| (found.phase, found.activation));
             (root.phase, root.activation) = match (heard.phase, here) {
                 (RootPhase::Retired | RootPhase::Prepared, Some((RootPhase::Active, activation))) => {
@@ -259,7 +264,7 @@ impl State {
                 .any(|other| other.is_primary && other.name == known.name && other.cluster == known.cluster)
         };
         if !known.is_some_and(is_there) || datacenters.iter().filter(|other| other.is_primary).count() != 1 {
-            return Err(check::invalid("the primary's list of datacenters", "the one primary in it is not this one's"));
+            return Err(check::invalid("the primary's list of datacenters", "it must contain exactly one primary, which must be this datacenter's primary"));
         }
         datacenters.iter().try_for_each(|other| check_known_by(&other.server_roots, &other.wan_addresses))
     }
@@ -304,7 +309,7 @@ impl State {
     }
 
     fn check_followed_policies(&self, policies: &[Policy]) -> Result<(), Rejection> {
-        // Those that the primary has deleted meanwhile may still be here while its table is read anew.
+        // Allow twice the limit: during a full resync, policies that the primary has deleted may still be present here.
         let new = policies.iter().filter(|policy| self.acl.policy(policy.id).is_none()).count();
         check::at_most("policies", self.acl.policy_count() + new, 2 * POLICIES_MAX)?;
         policies.iter().try_for_each(check_followed_policy)
@@ -331,7 +336,8 @@ impl State {
                 continue;
             }
             policy.modified = change.revision();
-            // Names are unique in the primary: whoever has this one here has another one there, or is gone, and a later change says so.
+            // Names are unique in the primary. A local policy with this name has therefore been renamed or deleted
+            // there, and a later update will reflect that.
             if let Some(other) = self.acl.policy_of_name(&policy.name).map(|other| other.id) {
                 self.acl.delete_policy(other);
             }
@@ -358,7 +364,8 @@ impl State {
     }
 
     fn follow_token(&mut self, change: &mut Change, heard: &Token) {
-        // The primary does not tell it again, should a time that is in doubt be set back.
+        // Drop the token only if it has certainly expired. The primary would not resend it if a suspect cluster time
+        // were set back.
         if heard.expires_at.is_some_and(|end| end <= change.ended_by) {
             return self.forget_global_token(change, heard.accessor);
         }
@@ -377,7 +384,8 @@ impl State {
             return;
         }
         token.modified = change.revision();
-        // A secret is random: two owners are one token that was made twice, and the primary's counts.
+        // Secrets are random, so two tokens with the same secret are one token that was created twice. The primary's
+        // version wins.
         if let Some(other) = self.acl.is_secret_taken(&token.secret).filter(|other| *other != token.accessor) {
             self.forget_token(change, other);
         }
@@ -386,20 +394,20 @@ impl State {
         self.acl.put_token(Arc::new(token));
     }
 
-    /// The tokens of the primary that are not honoured here, because a local one has their accessor id or their secret.
+    /// Returns the primary's tokens that are not honored here because a local token has the same accessor ID or secret.
     pub fn hidden_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|end| end > self.now))
     }
 
-    /// The local token that has the accessor id or the secret of one of the primary's.
+    /// Returns the local token that shadows one of the primary's tokens by having the same accessor ID or secret.
     pub fn local_token_before(&self, token: &Token) -> Option<&Arc<Token>> {
         let owner = self.acl.is_secret_taken(&token.secret);
         let like = [Some(token.accessor), owner].into_iter().flatten();
         like.filter_map(|id| self.acl.token(id, Timestamp::EPOCH)).find(|found| found.is_local)
     }
 
-    /// Takes over the hidden tokens behind which no local one stands any more: the primary's stream does not bring them again. What has
-    /// been deleted there meanwhile has left them already.
+    /// Activates the global tokens that are no longer shadowed by a local token, because the primary does not resend
+    /// them. Tokens that the primary has deleted in the meantime were already removed from the shadowed set.
     pub(super) fn show_hidden_tokens(&mut self, change: &mut Change) {
         if self.hidden_tokens.is_empty() || !change.touched.contains(&WatchKey::Tokens) {
             return;
@@ -407,7 +415,8 @@ impl State {
         let all: Vec<Arc<Token>> = self.hidden_tokens.values().cloned().collect();
         for token in all {
             let has_ended = token.expires_at.is_some_and(|end| end <= self.now);
-            // Another global one with its secret is older or newer; the primary says soon which of the two is gone.
+            // If another global token has the same secret, one of the two is outdated, and the primary will soon
+            // replicate its deletion.
             let is_free = self.acl.token(token.accessor, Timestamp::EPOCH).is_none()
                 && self.acl.is_secret_taken(&token.secret).is_none();
             if has_ended || is_free {
@@ -424,7 +433,7 @@ impl State {
         self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| !token.is_local)
     }
 
-    /// Forgets a token that the primary has no more. A local one with its accessor id is this datacenter's own.
+    /// Removes a global token that no longer exists in the primary. A local token with the same accessor ID is kept.
     fn forget_global_token(&mut self, change: &mut Change, accessor: AccessorId) {
         self.hidden_tokens.remove(&accessor);
         if self.has_global_token(accessor) {
@@ -446,7 +455,7 @@ impl State {
         if token.is_local {
             return Err(check::invalid(
                 format!("token {}", token.accessor),
-                "a local token does not leave its datacenter",
+                "local tokens cannot be replicated to another datacenter",
             ));
         }
         check::text("token description", &token.description, DESCRIPTION_BYTES_MAX)?;

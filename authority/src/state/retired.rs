@@ -1,5 +1,5 @@
-//! What a root leaves when it is not active any more: leaves that drain, the word of each datacenter on them, and the moment when it
-//! leaves the bundle, because nothing anywhere depends on it.
+//! Manages retired roots. Tracks how their leaves drain, using the status that each datacenter reports, and removes a
+//! root from the trust bundle once nothing in any datacenter depends on it.
 
 use std::sync::Arc;
 
@@ -20,69 +20,70 @@ use crate::{
     time::Timestamp,
 };
 
-/// Why a retired root is still in the bundle.
+/// A reason why a root cannot be removed from the trust bundle yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Depends {
-    /// Leaves under it have not ended, or ended a moment ago.
+    /// Leaves under the root are unexpired, or expired within the clock skew allowance.
     Leaves {
-        /// Where; `None`: in this datacenter.
+        /// The datacenter that issued the leaves, or `None` for this datacenter.
         datacenter: Option<Name>,
-        /// How many.
+        /// The number of unexpired leaves.
         unexpired: u64,
-        /// When the last of them has ended on every clock.
+        /// The expiry of the last leaf, plus the clock skew allowance.
         until: Timestamp,
     },
-    /// A datacenter has not said that it issues nothing more under it, and has issuers that could.
+    /// A datacenter still has valid issuers under the root and has not reported that it stopped using them.
     NoFence {
-        /// Which.
         datacenter: Name,
-        /// When the last of these issuers has ended on every clock.
+        /// The expiry of the last of these issuers, plus the clock skew allowance.
         until: Timestamp,
     },
-    /// It is not retired: leaves are or will be issued under it.
+    /// The root is active or prepared, so leaves are or will be issued under it.
     NotRetired,
 }
 
 impl State {
-    /// What this datacenter left under a root when it stopped issuing under it.
+    /// Returns the fence that this datacenter recorded when it stopped issuing under a root. The fence holds the expiry
+    /// of the last leaf.
     pub fn fence_of(&self, root: &KeyId) -> Option<&Fence> {
         self.fences.get(root)
     }
 
-    /// What another datacenter has said last of where it is.
+    /// Returns the rotation status that another datacenter last reported.
     pub fn standing_of(&self, datacenter: &Name) -> Option<&HeardStanding> {
         self.standings.get(datacenter).map(|heard| &**heard)
     }
 
-    /// The activation that another datacenter follows, if this one has forgotten it: it went on from copies, and the other one takes over
-    /// no roots until there is a later activation.
+    /// Returns the activation that another datacenter reports if this primary has lost it in a restore from backup.
+    /// That datacenter rejects the primary's roots until there is a later activation.
     pub fn forgotten_activation(&self, datacenter: &Name) -> Option<u64> {
         let told = self.standing_of(datacenter).map(|heard| heard.standing.activation);
         told.filter(|told| *told > self.mesh.activation)
     }
 
-    /// The number of the next activation: after each that any datacenter follows.
+    /// Returns the next activation number, which is higher than any that a datacenter has reported.
     pub(super) fn next_activation(&self, ca: Ca) -> u64 {
         let told = self.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
         told.fold(self.roots(ca).activation, u64::max) + 1
     }
 
-    /// In a secondary: what the primary has activated, and this datacenter does not issue under yet.
+    /// Returns the activation that this secondary has received from the primary but has not applied yet.
     pub const fn heard_activation(&self) -> Option<&HeardActivation> {
         self.heard_activation.as_ref()
     }
 
-    /// Whether the root is marked as not to be relied on, and why.
+    /// Returns the taint record of a root, or `None` if the root is not tainted.
     pub fn tainted(&self, root: &KeyId) -> Option<&TaintedRoot> {
         self.tainted.get(root)
     }
 
-    /// The roots that are marked as not to be relied on.
+    /// Returns the roots that are tainted, meaning that they should no longer be relied on.
     pub fn tainted_roots(&self) -> impl Iterator<Item = &TaintedRoot> {
         self.tainted.values()
     }
 
-    /// Where this datacenter is, as it tells the primary. `absent`: its servers that have not answered their leader for a while.
+    /// Returns this datacenter's rotation status, as it is reported to the primary. `is_absent` identifies the servers
+    /// that have not responded to the leader for a while.
     pub fn own_standing(&self, is_absent: impl Fn(NodeId) -> bool) -> Standing {
         let servers: Vec<NodeId> = self.members.keys().copied().collect();
         let (absent, there): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
@@ -116,12 +117,12 @@ impl State {
         standing
     }
 
-    /// Whether all agents of a server that answer have a root in their bundle.
+    /// Returns whether all responsive agents of a server have this root in their trust bundle.
     pub fn has_acknowledged(&self, node: NodeId, root: &Root) -> bool {
         self.acknowledgements.get(&node).is_some_and(|told| told.bundle >= root.created)
     }
 
-    /// Whether a server can issue under a root.
+    /// Returns whether a server has a live, unexpired issuer under a root.
     pub fn has_issuer(&self, node: NodeId, root: &KeyId) -> bool {
         self.issuers.values().any(|issuer| {
             issuer.node == node
@@ -131,7 +132,7 @@ impl State {
         })
     }
 
-    /// Issuing goes from the active root to another one, under the number of an activation.
+    /// Switches issuance from the active root to `to`, and records the activation number.
     pub(super) fn flip(&mut self, change: &mut Change, ca: Ca, to: &Root, activation: u64) {
         if let Some(active) = self.roots(ca).active().cloned() {
             if ca == Ca::Mesh {
@@ -148,13 +149,14 @@ impl State {
         self.put_root(change, ca, Root { phase, phase_since, activation, ..to.clone() });
     }
 
-    /// Notes what is left under a root as issuing goes away from it.
+    /// Records the expiry of the last leaf under a root when issuance switches away from that root.
     pub(super) fn fence(&mut self, root: &Root, activation: u64) {
         let (root, last_not_after) = (root.made.id, self.root_standing(root, &[]).last_not_after);
         self.fences.insert(root, Fence { root, activation, last_not_after });
     }
 
-    /// In a secondary: it goes on under the root that the primary has activated, when its own agents and servers can.
+    /// Switches a secondary to the root that the primary has activated. The leader proposes this once the local agents
+    /// and servers are ready.
     pub(super) fn follow_activation(&mut self, change: &mut Change, activation: u64) -> Result<Outcome, Rejection> {
         if self.mesh.activation == activation && self.heard_activation.is_none() {
             return Ok(Outcome::Done);
@@ -163,7 +165,7 @@ impl State {
         let Some(heard) = heard else {
             let found = Revision(self.heard_activation.map_or(self.mesh.activation, |heard| heard.activation));
             return Err(Rejection::Conflict {
-                what: "the activation to follow".into(),
+                what: "the pending root activation".into(),
                 expected: Revision(activation),
                 found,
             });
@@ -182,21 +184,22 @@ impl State {
         standing: &Standing,
     ) -> Result<Outcome, Rejection> {
         self.announcing_datacenter(name, cluster)?;
-        check::at_most("roots in a datacenter's word on where it is", standing.roots.len(), ROOTS_MAX)?;
+        check::at_most("roots in a datacenter's status report", standing.roots.len(), ROOTS_MAX)?;
         let forgotten_max = if self.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_MAX } else { 0 };
         if standing.activation > self.mesh.activation.saturating_add(forgotten_max) {
             let (told, last) = (standing.activation, self.mesh.activation);
-            let reason = format!("the last activation is {last}");
+            let reason = format!("the primary's latest activation is {last}");
             return Err(check::invalid(
-                format!("activation {told}, which datacenter `{name}` says that it follows"),
+                format!("root activation {told} reported by datacenter `{name}`"),
                 reason,
             ));
         }
         let former = self.standings.get(name);
-        // A deposed leader's word that was long on its way. One on an activation that is not known here says nothing of the order.
+        // Reject a delayed report from a deposed leader. A previously reported activation that is unknown here cannot
+        // be used to order the reports.
         let known = |former: &HeardStanding| former.standing.activation.min(self.mesh.activation);
         if let Some(former) = former.filter(|former| known(former) > standing.activation) {
-            let what = format!("the activation that datacenter `{name}` follows");
+            let what = format!("the root activation reported by datacenter `{name}`");
             let (expected, found) = (Revision(standing.activation), Revision(former.standing.activation));
             return Err(Rejection::Conflict { what, expected, found });
         }
@@ -210,7 +213,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// What keeps a retired root in the bundle, this datacenter first; empty: nothing.
+    /// Returns the reasons why a root must stay in the trust bundle, with this datacenter's first. An empty list means
+    /// that the root can be pruned.
     pub fn depends_on(&self, root: &Root, now: Timestamp) -> Vec<Depends> {
         let (id, now) = (root.made.id, self.clock.surely(now));
         if root.phase != RootPhase::Retired {
@@ -230,7 +234,7 @@ impl State {
         let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
         if let Some(heard) = heard {
             let left = heard.standing.of_root(root)?;
-            // No leaf outlives its issuer, whatever is said of it.
+            // A leaf cannot outlive its issuer, so cap the reported expiry at that of the issuers.
             let issuers = self.remote_issuers.values().filter(|it| it.datacenter == *name && it.root == *root);
             let last = issuers.map(|issuer| issuer.not_after).max().unwrap_or(left.last_not_after);
             let until = left.last_not_after.min(last).plus(CLOCK_SKEW);
@@ -253,16 +257,17 @@ impl State {
         let root = self.found_root(Ca::Mesh, id)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if !self.depends_on(&root, change.now).is_empty() {
-            let reason = "something depends on it (`carrack ca status` says what)".into();
+            let reason = "certificates or datacenters still depend on it; see `carrack ca status`".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
         self.drop_root(change, id);
         Ok(Outcome::Done)
     }
 
-    /// Takes a root out of the bundle, with everything that is of it alone.
+    /// Removes a root from the trust bundle, together with all records that belong only to that root.
     pub(super) fn drop_root(&mut self, change: &mut Change, id: &KeyId) {
-        // A root whose rotation is rolled back before activation leaves the bundle without being tainted.
+        // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so ban
+        // its key here.
         if self.mesh.find(id).is_some_and(|root| self.is_in_other_hands(root)) {
             self.ban_root_key(id);
         }
@@ -279,7 +284,7 @@ impl State {
 
     pub(super) fn taint_root(&mut self, change: &mut Change, id: &KeyId, reason: &str) -> Result<Outcome, Rejection> {
         self.only_in_primary("the mesh CA's roots")?;
-        check::text("the reason why a root is tainted", reason, REASON_BYTES_MAX)?;
+        check::text("the reason for tainting a root", reason, REASON_BYTES_MAX)?;
         let root = self.found_root(Ca::Mesh, id)?;
         let is_compromised = self.is_in_other_hands(&root);
         if self.tainted.get(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
@@ -287,7 +292,7 @@ impl State {
         }
         if root.phase != RootPhase::Retired {
             let reason =
-                "only what is under a retired root can be renewed under another one: `carrack ca rotate` comes first"
+                "only a retired root can be tainted, because its certificates must be renewed under another root; run `carrack ca rotate` first"
                     .into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
@@ -296,7 +301,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Verifiers hear of it with the bundle.
+    /// Marks a root as tainted and bans its key. Verifiers receive the taint with the trust bundle.
     pub(super) fn put_tainted(&mut self, change: &mut Change, tainted: TaintedRoot) {
         self.ban_root_key(&tainted.root);
         self.tainted.insert(tainted.root, tainted);
@@ -309,7 +314,8 @@ impl State {
         }
     }
 
-    /// Takes a root out of the bundle although leaves under it are in use: they are refused from then on.
+    /// Removes a retired root from the trust bundle before its leaves expire, which makes them invalid. Leaves that are
+    /// still in use block this unless `is_forced` is set.
     pub(super) fn revoke_root(
         &mut self,
         change: &mut Change,
@@ -318,12 +324,12 @@ impl State {
         is_forced: bool,
     ) -> Result<Outcome, Rejection> {
         self.only_in_primary("the mesh CA's roots")?;
-        check::text("the reason of a revocation", reason, REASON_BYTES_MAX)?;
+        check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         let root = self.found_root(Ca::Mesh, id)?;
         if root.phase != RootPhase::Retired {
             let reason = match root.phase {
-                RootPhase::Active => "leaves are issued under it: `carrack ca rotate` comes first",
-                _ => "a rotation leads to it: `carrack ca status` says how that is taken back",
+                RootPhase::Active => "it still issues certificates; run `carrack ca rotate` first",
+                _ => "a rotation to it is in progress; `carrack ca status` shows how to roll the rotation back",
             };
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason: reason.into() });
         }
@@ -335,53 +341,54 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Whether no leaf under a retired root is in use in any datacenter, by its own word.
+    /// Returns whether every datacenter reports that no leaf under a retired root is in use.
     pub fn is_drained(&self, root: &Root) -> bool {
         self.check_drained(root).is_ok()
     }
 
-    /// Refuses while leaves under the root are in use, here or, by its own word, in another datacenter.
+    /// Fails if leaves under the root are in use in this datacenter, or if another datacenter has not reported that it
+    /// has none in use.
     fn check_drained(&self, root: &Root) -> Result<(), Rejection> {
         let id = root.made.id;
         let refused = |reason: String| {
             let reason = format!(
-                "{reason}; they are refused once it is revoked, until they are renewed; `--force` does it all the same"
+                "{reason}; once the root is revoked, its certificates are rejected until they are renewed; use `--force` to revoke it anyway"
             );
             Err(check::invalid(format!("the revocation of root {id}"), reason))
         };
         let own = self.root_standing(root, &[]);
         if own.current > 0 {
-            return refused(format!("{} leaves under it are in use{}", own.current, self.named_under(&id)));
+            return refused(format!("{} certificates under it are in use{}", own.current, self.named_under(&id)));
         }
         for name in self.datacenters.keys() {
             let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
             match heard.map(|heard| heard.standing.of_root(&id)) {
                 Some(Some(left)) if left.current > 0 => {
-                    return refused(format!("{} leaves under it are in use in datacenter `{name}`", left.current));
+                    return refused(format!("{} certificates under it are in use in datacenter `{name}`", left.current));
                 }
                 Some(_) => {}
                 None => {
-                    return refused(format!("datacenter `{name}` has not said that none under it are in use there"));
+                    return refused(format!("datacenter `{name}` has not confirmed that it no longer uses certificates under this root"));
                 }
             }
         }
         Ok(())
     }
 
-    /// The leaves under a root that are in use in this datacenter.
+    /// Returns the leaves under a root that are in use in this datacenter.
     pub fn in_use_under(&self, root: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
         let issuers = self.issuers.values().filter(move |issuer| issuer.root == root);
         let records = issuers.flat_map(|issuer| self.issuances.of_issuer(issuer.id));
         records.filter(|record| self.issuances.is_in_use(record))
     }
 
-    /// Some of the leaves under a root that are in use, for people.
+    /// Formats a few identities with leaves in use under a root, as a suffix for an error message.
     fn named_under(&self, root: &KeyId) -> String {
         let named: Vec<String> =
             self.in_use_under(*root).take(NAMED_MAX).map(|it| it.issuance.identity.to_string()).collect();
-        if named.is_empty() { String::new() } else { format!(", of {} for example", named.join(", ")) }
+        if named.is_empty() { String::new() } else { format!(" (for example {})", named.join(", ")) }
     }
 }
 
-/// The most leaves that a refusal names.
+/// Maximum number of example identities in an error message.
 const NAMED_MAX: usize = 3;

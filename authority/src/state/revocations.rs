@@ -1,4 +1,5 @@
-//! A leaf is revoked in the primary, and so everywhere; what has ended is forgotten by itself, in each datacenter by its own time.
+//! Applies leaf certificate revocations. They are written in the primary and replicated to all datacenters. Each
+//! datacenter drops expired revocations according to its own cluster time.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::{
 };
 
 impl State {
-    /// The revoked leaves.
+    /// Returns the revoked leaf certificates.
     pub const fn revocations(&self) -> &Revocations {
         &self.revocations
     }
@@ -27,23 +28,23 @@ impl State {
         reason: &str,
     ) -> Result<Outcome, Rejection> {
         self.only_in_primary("a revocation")?;
-        check::text("the reason of a revocation", reason, REASON_BYTES_MAX)?;
+        check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         let found = self.revocations.of_serial(serial).cloned();
         if found.as_ref().is_some_and(|found| found.until >= until && found.reason == reason) {
             return Ok(Outcome::Done);
         }
         let latest = change.now.plus(LEAF_TTL_MAX + BACKDATING);
         if until <= change.now || until > latest {
-            let reason = format!("it must be after {}, and no leaf lives beyond {latest}", change.now);
-            return Err(check::invalid(format!("the end {until} of the leaf {serial}"), reason));
+            let reason = format!("it must be after {} and no later than {latest}, the latest possible expiry of a certificate", change.now);
+            return Err(check::invalid(format!("the expiration time {until} of certificate {serial}"), reason));
         }
         if found.is_none() {
-            check::room("revoked leaves", self.revocations.count(), REVOCATIONS_MAX)?;
+            check::room("revoked certificates", self.revocations.count(), REVOCATIONS_MAX)?;
         }
         let (revision, now) = (change.revision(), change.now);
         let revocation = Revocation {
             serial: *serial,
-            // It is never taken back before the end that was said first.
+            // Revoking a certificate again never shortens the revocation.
             until: found.as_ref().map_or(until, |found| found.until.max(until)),
             reason: reason.to_owned(),
             revoked_at: found.as_ref().map_or(now, |found| found.revoked_at),
@@ -57,7 +58,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// No change that others must hear of: each forgets by its own time.
+    /// Drops expired revocations. This is not replicated, because each datacenter expires them according to its own
+    /// cluster time.
     pub(super) fn expire_revocations(&mut self, change: &mut Change) {
         for serial in self.revocations.expire(change.ended_by) {
             self.issuances.note_revocation_ended(&serial);
@@ -66,13 +68,15 @@ impl State {
     }
 
     pub(super) fn check_followed_revocations(&self, put: &[Revocation]) -> Result<(), Rejection> {
-        // Those that have ended in the primary may still be here while its table is read anew.
+        // Allow twice the limit: during a full resync, revocations that have expired in the primary may still be
+        // present here.
         let new = put.iter().filter(|revocation| self.revocations.of_key(revocation.key()).is_none()).count();
-        check::at_most("revoked leaves", self.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
-        put.iter().try_for_each(|it| check::text("the reason of a revocation", &it.reason, REASON_BYTES_MAX))
+        check::at_most("revoked certificates", self.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
+        put.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))
     }
 
-    /// A revocation is never taken back: what a part of the whole does not have has ended in the primary, and ends here by itself.
+    /// Adds replicated revocations and never deletes any. A revocation that is missing from a resync page has expired
+    /// in the primary and will expire here too.
     pub(super) fn follow_revocations(&mut self, change: &mut Change, put: &[Revocation]) {
         for heard in put {
             if heard.until < change.ended_by {

@@ -1,5 +1,6 @@
-//! An issuer is revoked in the primary, and so everywhere: it signs nothing more, and where its leaves are shown whole they are refused.
-//! What has ended is forgotten by itself, in each datacenter by its own time.
+//! Applies issuer revocations. They are written in the primary and replicated to all datacenters. A revoked issuer
+//! stops signing, and its leaves are rejected wherever the full certificate is presented. Each datacenter drops expired
+//! revocations according to its own cluster time.
 
 use std::sync::Arc;
 
@@ -13,19 +14,18 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most leaves that a refusal names.
+/// Maximum number of example identities in an error message.
 const NAMED_MAX: usize = 3;
 
-/// An issuer that this datacenter knows, of its own or of another one.
+/// An issuer of this or another datacenter.
 struct Found {
     root: KeyId,
     not_after: Timestamp,
-    /// The other datacenter.
+    /// The datacenter that owns the issuer, or `None` for this datacenter.
     of: Option<Name>,
 }
 
 impl State {
-    /// The revoked issuers.
     pub const fn revoked_issuers(&self) -> &RevokedIssuers {
         &self.revoked_issuers
     }
@@ -38,7 +38,7 @@ impl State {
         is_forced: bool,
     ) -> Result<Outcome, Rejection> {
         self.only_in_primary("the revocation of an issuer")?;
-        check::text("the reason of a revocation", reason, REASON_BYTES_MAX)?;
+        check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         if self.revoked_issuers.find(issuer).is_some() {
             return Ok(Outcome::Done);
         }
@@ -60,12 +60,13 @@ impl State {
         })
     }
 
-    /// Refuses while leaves under the issuer are in use, as far as this log knows.
+    /// Fails if the local issuance log shows certificates in use under the issuer, or if the issuer belongs to another
+    /// datacenter.
     fn check_unused(&self, issuer: &KeyId, of: Option<&Name>) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the revocation of issuer {issuer}"), reason));
         if let Some(datacenter) = of {
             return refused(format!(
-                "its leaves are in the log of {datacenter} and cannot be counted here; they are refused from then on until they are renewed; `--force` does it all the same"
+                "its certificates are recorded in datacenter {datacenter} and cannot be counted here; revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
             ));
         }
         let count = self.issuances.counts(issuer).current;
@@ -75,7 +76,7 @@ impl State {
         let current = self.issuances.of_issuer(*issuer).filter(|record| record.superseded_by.is_none());
         let named: Vec<String> = current.take(NAMED_MAX).map(|it| it.issuance.identity.to_string()).collect();
         refused(format!(
-            "{count} leaves under it are in use, of {} for example; they are refused from then on until they are renewed; `--force` does it all the same",
+            "{count} certificates under it are in use (for example {}); revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway",
             named.join(", ")
         ))
     }
@@ -86,7 +87,8 @@ impl State {
         change.touch(WatchKey::RevokedIssuers);
     }
 
-    /// No change that others must hear of: each forgets by its own time.
+    /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
+    /// own cluster time.
     pub(super) fn expire_revoked_issuers(&mut self, change: &mut Change) {
         let now = change.ended_by;
         if self.revoked_issuers.forget(|revoked| revoked.until < now) {
@@ -94,7 +96,8 @@ impl State {
         }
     }
 
-    /// What is under a root that nobody trusts any more need not be told apart.
+    /// Removes the issuer revocations under a root that has left the trust bundle. Nothing under that root is trusted
+    /// anymore.
     pub(super) fn forget_revoked_issuers_under(&mut self, change: &mut Change, root: &KeyId) {
         if self.revoked_issuers.forget(|revoked| revoked.root == *root) {
             change.touch(WatchKey::RevokedIssuers);
@@ -102,13 +105,14 @@ impl State {
     }
 
     pub(super) fn check_followed_issuers(&self, all: &[RevokedIssuer]) -> Result<(), Rejection> {
-        // Those that have ended in the primary may still be here.
+        // Allow twice the limit: revocations that have expired in the primary may still be present here.
         let new = all.iter().filter(|revoked| self.revoked_issuers.find(&revoked.issuer).is_none()).count();
         check::at_most("revoked issuers", self.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
-        all.iter().try_for_each(|revoked| check::text("the reason of a revocation", &revoked.reason, REASON_BYTES_MAX))
+        all.iter().try_for_each(|revoked| check::text("the revocation reason", &revoked.reason, REASON_BYTES_MAX))
     }
 
-    /// A revocation is never taken back: what the primary does not have any more has ended there, and ends here by itself.
+    /// Adds replicated issuer revocations. A revocation is never undone: one that the primary no longer lists has
+    /// expired there and will expire here too.
     pub(super) fn follow_revoked_issuers(&mut self, change: &mut Change, all: &[RevokedIssuer]) {
         for heard in all {
             let is_over = heard.until < change.ended_by;
@@ -116,7 +120,8 @@ impl State {
                 self.put_revoked(change, heard.clone());
             }
         }
-        // The roots come in another table: a revocation may have arrived after its root had left, and nothing else would end it.
+        // Roots are replicated in a separate table, so a revocation can arrive after its root was removed. Nothing else
+        // would clean it up.
         let is_orphan = |it: &RevokedIssuer| {
             self.mesh.find(&it.root).is_none() && all.iter().all(|heard| heard.issuer != it.issuer)
         };

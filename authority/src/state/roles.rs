@@ -1,4 +1,4 @@
-//! Roles are written, and followed by the secondaries together with the policies.
+//! Applies commands that write ACL roles. Secondaries replicate roles as part of the policies table.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl State {
         self.check_policies(&role.policies)
     }
 
-    /// Refuses a link to a policy that is not there.
+    /// Rejects a link to a policy that does not exist.
     pub(super) fn check_policies(&self, policies: &[PolicyId]) -> Result<(), Rejection> {
         let known = |id: &&PolicyId| **id == PolicyId::GLOBAL_MANAGEMENT || self.acl.policy(**id).is_some();
         match policies.iter().find(|id| !known(id)) {
@@ -72,7 +72,7 @@ impl State {
         }
     }
 
-    /// Refuses a token with a role that is not there.
+    /// Rejects a token that links to a role that does not exist.
     pub(super) fn check_roles_of(&self, token: &Token) -> Result<(), Rejection> {
         match token.roles.iter().find(|id| self.acl.role(**id).is_none()) {
             Some(unknown) => Err(check::not_found(format!("role {unknown}"))),
@@ -91,20 +91,20 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The roles of a token that are there.
+    /// Returns the token's roles, skipping any that no longer exist.
     pub(super) fn roles_of(&self, token: &Token) -> Vec<&Arc<Role>> {
         let roles = token.roles.iter().filter(|_| self.supports(ROLES));
         roles.filter_map(|id| self.acl.role(*id)).collect()
     }
 
     pub(super) fn check_followed_roles(&self, roles: &[Role]) -> Result<(), Rejection> {
-        // Those that the primary has deleted meanwhile may still be here while its table is read anew.
+        // Allow twice the limit: during a full resync, roles that the primary has deleted may still be present here.
         let new = roles.iter().filter(|role| self.acl.role(role.id).is_none()).count();
         check::at_most("roles", self.acl.role_count() + new, 2 * ROLES_MAX)?;
         roles.iter().try_for_each(check_role_bounds)
     }
 
-    /// `deleted` has the ids of policies and of roles.
+    /// Applies replicated role changes. `deleted` contains the IDs of both policies and roles.
     pub(super) fn follow_roles(
         &mut self,
         change: &mut Change,
@@ -132,7 +132,8 @@ impl State {
                 continue;
             }
             role.modified = change.revision();
-            // Names are unique in the primary: whoever has this one here has another one there, or is gone, and a later change says so.
+            // Names are unique in the primary. A local role with this name has therefore been renamed or deleted there,
+            // and a later update will reflect that.
             if let Some(other) = self.acl.role_of_name(&role.name).map(|other| other.id) {
                 self.acl.delete_role(other);
             }
@@ -147,11 +148,11 @@ impl State {
     }
 }
 
-/// The bounds of a role, which hold wherever it was written.
+/// Checks a role's size limits. They apply to both local writes and replicated roles.
 fn check_role_bounds(role: &Role) -> Result<(), Rejection> {
     check::text("role name", &role.name, ROLE_NAME_BYTES_MAX)?;
     check::text("role description", &role.description, DESCRIPTION_BYTES_MAX)?;
-    check::at_most("policies of a role", role.policies.len(), TOKEN_LINKS_MAX)?;
+    check::at_most("policies linked to a role", role.policies.len(), TOKEN_LINKS_MAX)?;
     role.of_namespace.as_ref().map_or(Ok(()), check_bounds)?;
-    check_identities("identities or datacenters of a role", &role.service_identities, &role.node_identities)
+    check_identities("identities or datacenters linked to a role", &role.service_identities, &role.node_identities)
 }

@@ -1,4 +1,4 @@
-//! Roots are published, activated, and their keys sealed anew when the servers change.
+//! Applies the commands that publish and activate roots, and that reseal their keys when the set of servers changes.
 
 use std::sync::Arc;
 
@@ -26,14 +26,14 @@ impl State {
         self.only_own_roots(ca)?;
         if ca == Ca::Mesh && self.mesh.active().is_some() {
             let reason =
-                "there is an active one, and a rotation leads to another: `carrack ca rotate` begins it".into();
+                "an active root already exists; run `carrack ca rotate` to replace it".into();
             return Err(Rejection::Invalid { what: format!("the root {}", made.id), reason });
         }
         self.put_prepared(change, ca, made)?;
         Ok(Outcome::Done)
     }
 
-    /// Puts a new root into a bundle, if it can be one.
+    /// Validates a new root and adds it to a CA's trust bundle in the prepared phase.
     pub(super) fn put_prepared(&mut self, change: &mut Change, ca: Ca, made: &NewRoot) -> Result<(), Rejection> {
         if self.roots(ca).find(&made.id).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("the root {}", made.id) });
@@ -100,27 +100,27 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The server CA goes on under another root.
+    /// Replaces the server CA's root with a new one and activates it immediately.
     pub(super) fn replace_server_root(
         &mut self,
         change: &mut Change,
         expected_active: &KeyId,
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
-        let active = self.server.active().cloned().ok_or_else(|| check::not_found("a root of the server CA"))?;
+        let active = self.server.active().cloned().ok_or_else(|| check::not_found("an active server CA root"))?;
         if active.made.id == made.id && active.made.certificate == made.certificate {
             return Ok(Outcome::Done);
         }
         if active.made.id != *expected_active {
-            let (what, expected, found) = ("the root of the server CA".into(), Revision::default(), active.modified);
+            let (what, expected, found) = ("the server CA root".into(), Revision::default(), active.modified);
             return Err(Rejection::Conflict { what, expected, found });
         }
-        // A server CA expires only while the servers are down for years, so an operator who replaces it has just seen the time jump.
+        // A server CA expires only if the servers are down for years. A time jump is therefore expected just before an
+        // operator replaces an expired one.
         let is_expired =
             self.supports(EXPIRED_SERVER_CA) && active.made.not_after <= change.now && !self.clock.is_too_far_ahead();
         if self.clock.is_in_doubt(change.now) && !is_expired {
-            let reason = "the log's time has moved on by more than a day at once, and other datacenters would not trust a root that begins then: \
-                          `carrack clock status` says whether it is wrong and how it is set back; if it is right, wait for an hour";
+            let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or wait an hour if it is correct";
             return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });
         }
         self.put_prepared(change, Ca::Server, made)?;
@@ -138,7 +138,7 @@ impl State {
         let root = self.found_root(Ca::Server, id)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if root.phase != RootPhase::Retired {
-            let reason = "only a former root leaves the bundle".into();
+            let reason = "only a retired root can be removed from the trust bundle".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
         self.server.roots.remove(id);
@@ -156,7 +156,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let root = self.found_root(ca, id)?;
         if root.made.sealed_key.is_none() {
-            return Err(check::not_found(format!("a sealed key of root {id}")));
+            return Err(check::not_found(format!("the sealed key of root {id}")));
         }
         if root.made.sealed_key.as_ref() == Some(sealed) {
             return Ok(Outcome::Done);
@@ -170,7 +170,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The mesh CA's roots are the primary's; each datacenter has a server CA of its own.
+    /// Rejects changes to mesh CA roots in a secondary. Server CA roots can be changed anywhere, because each
+    /// datacenter has its own server CA.
     fn only_own_roots(&self, ca: Ca) -> Result<(), Rejection> {
         if ca == Ca::Mesh { self.only_in_primary("the mesh CA's roots") } else { Ok(()) }
     }
@@ -192,26 +193,26 @@ impl State {
     }
 }
 
-/// What every new root must be, whoever made it.
+/// Validates a new root from any provider.
 pub(super) fn check_root(change: &Change, made: &NewRoot) -> Result<(), Rejection> {
     let (not_before, not_after) = (made.not_before, made.not_after);
     let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
     if not_after <= change.now {
-        return refused("the root has ended");
+        return refused("the root has expired");
     }
     if not_after <= not_before {
-        return refused("the root ends before it begins");
+        return refused("the root expires before it becomes valid");
     }
     check_root_form(made)
 }
 
-/// What every root must be, whenever it is looked at.
+/// Checks a root's size limits. These checks do not depend on the current time.
 pub(super) fn check_root_form(made: &NewRoot) -> Result<(), Rejection> {
-    check::text("CA provider", &made.provider, PROVIDER_BYTES_MAX)?;
+    check::text("CA provider ID", &made.provider, PROVIDER_BYTES_MAX)?;
     check::der("the root's certificate", &made.certificate, CERTIFICATE_BYTES_MAX)?;
-    check::at_most("certificates above a root", made.chain.len(), ROOT_CHAIN_MAX)?;
+    check::at_most("certificates in a root's parent chain", made.chain.len(), ROOT_CHAIN_MAX)?;
     for above in &made.chain {
-        check::der("a certificate above the root", above, CERTIFICATE_BYTES_MAX)?;
+        check::der("a certificate in the root's parent chain", above, CERTIFICATE_BYTES_MAX)?;
     }
     made.sealed_key.as_ref().map_or(Ok(()), check_sealed_key)
 }

@@ -1,5 +1,6 @@
-//! A rotation in the primary: it begins, its root is published and bridged, activates, and ends or is rolled back. What others must
-//! have done before is decided by `plan::rotate`; what no command may do whatever its proposer saw is decided here.
+//! Applies root rotation commands in the primary: start, publish, cross-sign, activate, and finish or roll back.
+//! `plan::rotate` decides when each step is ready. This module enforces the invariants that must hold even if the
+//! proposer saw an outdated state.
 
 use std::sync::Arc;
 
@@ -18,36 +19,36 @@ use crate::{
 };
 
 impl State {
-    /// Whether the rotation under way is about to activate a root that has not begun by the log's time `now`. That time goes back only on
-    /// an operator's word: clocks that are behind for a moment do not count.
+    /// Returns whether the current rotation's prepared root is not yet valid at cluster time `now`. Only an operator
+    /// can set cluster time back, so clocks that are briefly behind do not affect the result.
     pub fn is_rotation_to_future_root(&self, now: Timestamp) -> bool {
         let root = self.rotation.as_ref().and_then(|rotation| self.mesh.find(&rotation.root?));
         self.supports(CLOCKS)
             && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.made.not_before > now)
     }
 
-    /// The rotation under way.
+    /// Returns the rotation in progress.
     pub const fn rotation(&self) -> Option<&Arc<Rotation>> {
         self.rotation.as_ref()
     }
 
-    /// The rotation before.
+    /// Returns the previous rotation.
     pub const fn last_rotation(&self) -> Option<&Arc<LastRotation>> {
         self.last_rotation.as_ref()
     }
 
-    /// The rotation that was taken back last, before or after it had activated its root.
+    /// Returns the most recently rolled back rotation, whether or not it had activated its root.
     pub const fn taken_back(&self) -> Option<&Arc<LastRotation>> {
         self.taken_back.as_ref()
     }
 
-    /// What stands in the way of a new rotation, whatever it leads to.
+    /// Checks the preconditions for starting any rotation, regardless of its target root.
     pub fn check_may_rotate(&self) -> Result<(), Rejection> {
         self.only_in_primary("the root")?;
         if let Some(rotation) = &self.rotation {
             let (id, began_at) = (rotation.id, rotation.began_at);
             let what = format!(
-                "the rotation {id}, which began at {began_at} (`carrack ca status` shows it, `carrack ca rollback {id}` ends it),"
+                "rotation {id} (in progress since {began_at}; inspect it with `carrack ca status` or cancel it with `carrack ca rollback {id}`)"
             );
             return Err(Rejection::AlreadyExists { what });
         }
@@ -88,7 +89,7 @@ impl State {
         };
         match &request.wanted {
             WantedRoot::Made { provider, key_kind } => {
-                check::text("CA provider", provider, PROVIDER_BYTES_MAX)?;
+                check::text("CA provider ID", provider, PROVIDER_BYTES_MAX)?;
                 rotation.to_make = Some((provider.clone(), *key_kind));
             }
             WantedRoot::Supplied(made) => {
@@ -101,7 +102,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The active root will be one more that drains.
+    /// Checks that the trust bundle can hold one more retired root, because a rotation retires the active root.
     pub(crate) fn check_room_to_retire(&self) -> Result<(), Rejection> {
         let retired = || self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
         let Some(oldest) = retired().min_by_key(|root| root.phase_since) else { return Ok(()) };
@@ -110,7 +111,7 @@ impl State {
         }
         let (id, since) = (oldest.made.id, oldest.phase_since);
         let what = format!(
-            "retired roots, of which {id} is the oldest (since {since}, `carrack ca status` says what it waits for),"
+            "retired roots (the oldest is {id}, retired since {since}; `carrack ca status` shows why it is still needed)"
         );
         Err(Rejection::LimitReached { what, limit: RETIRED_MAX as u64 })
     }
@@ -132,7 +133,7 @@ impl State {
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
         self.put_prepared(change, Ca::Mesh, made)?;
         if self.supports(OUTSIDE_ROOTS) {
-            // One that lay outside of the servers before has the key that it has.
+            // A root that already existed in an external provider determines the key type.
             self.put_key_kind(change, made.key_kind);
         }
         let root = Some(made.id);
@@ -154,30 +155,31 @@ impl State {
         self.only_in_primary("the mesh CA's roots")?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if root.phase != RootPhase::Prepared {
-            let reason = "only a prepared root gets a bridge".into();
+            let reason = "only a prepared root can be cross-signed".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
         let former = self.found_root(Ca::Mesh, &bridge.signed_by)?;
         if former.phase != RootPhase::Active {
-            let reason = "the active root signs a bridge".into();
+            let reason = "only the active root can cross-sign a new root".into();
             return Err(Rejection::WrongPhase { root: bridge.signed_by, phase: former.phase.as_str().into(), reason });
         }
-        check::der("the bridge", &bridge.certificate, CERTIFICATE_BYTES_MAX)?;
+        check::der("the cross-signed certificate", &bridge.certificate, CERTIFICATE_BYTES_MAX)?;
         let (not_before, not_after) = (bridge.not_before, bridge.not_after);
         let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
         if not_before < former.made.not_before || not_after > former.made.not_after.min(root.made.not_after) {
-            return refused("a bridge lives within both of its roots");
+            return refused("a cross-signed certificate must be within the validity periods of both roots");
         }
-        // One that ended earlier would cut off whoever still knows the former root alone.
+        // A cross-signed certificate that expired earlier would cut off verifiers that still trust only the old root.
         let covered = change.now.plus(self.config.config.leaf_ttl).min(former.made.not_after).min(root.made.not_after);
         if not_after < covered {
-            return refused("the bridge ends before the leaves that it is for");
+            return refused("the cross-signed certificate would expire before the leaf certificates that depend on it");
         }
         self.put_root(change, Ca::Mesh, Root { bridge: Some(bridge.clone()), ..Root::clone(&root) });
         Ok(Outcome::Done)
     }
 
-    /// What stands in the way of the activation of a root of the mesh CA, beside what its proposer has seen.
+    /// Checks that the current rotation allows a mesh CA root to be activated, independently of the proposer's own
+    /// checks.
     pub(super) fn check_rotation_activates(&self, root: &Root) -> Result<(), Rejection> {
         if self.mesh.active().is_none() {
             return Ok(());
@@ -188,13 +190,13 @@ impl State {
             Err(Rejection::WrongPhase { root: id, phase, reason })
         };
         let Some(rotation) = self.rotation.as_ref().filter(|rotation| rotation.root == Some(id)) else {
-            return refused("no rotation leads to it".into());
+            return refused("it is not the target of a rotation in progress".into());
         };
         if rotation.is_paused {
             return refused(format!("rotation {} is paused", rotation.id));
         }
         if rotation.is_bridged && root.bridge.is_none() {
-            return refused("it has no bridge yet".into());
+            return refused("it has not been cross-signed yet".into());
         }
         Ok(())
     }
@@ -218,8 +220,8 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let rotation = self.found_rotation(id)?;
         if rotation.activated_at.is_some() && control == RotationControl::Pause {
-            let reason = "it has activated its root; `carrack ca rollback` takes that back".to_owned();
-            return Err(check::invalid(format!("a pause of rotation {id}"), reason));
+            let reason = "the rotation has already activated its root; use `carrack ca rollback` to undo that".to_owned();
+            return Err(check::invalid(format!("pausing rotation {id}"), reason));
         }
         let mut changed = Rotation::clone(&rotation);
         match control {
@@ -246,7 +248,7 @@ impl State {
         let rotation = self.found_rotation(id)?;
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
         if rotation.activated_at.is_none() {
-            return Err(check::invalid(format!("the end of rotation {id}"), "it has not activated its root"));
+            return Err(check::invalid(format!("finishing rotation {id}"), "it has not activated its root yet"));
         }
         let end = match rotation.cause {
             RotationCause::RollBack => RotationEnd::RolledBack,
@@ -256,7 +258,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Takes a rotation back. `seen`: the rotation that the operator saw, under way or the last one.
+    /// Rolls back a rotation. `seen` is the ID of the rotation that the operator selected, either the current or the
+    /// previous one.
     pub(super) fn roll_back(&mut self, change: &mut Change, seen: Revision) -> Result<Outcome, Rejection> {
         self.only_in_primary("the root")?;
         let Some(rotation) = self.rotation.clone() else {
@@ -279,10 +282,11 @@ impl State {
             return Ok(Outcome::Done);
         }
         if rotation.id != seen {
-            let what = format!("the rotation under way, which is {}", rotation.id);
+            let what = format!("the rotation in progress (now {})", rotation.id);
             return Err(Rejection::Conflict { what, expected: seen, found: rotation.id });
         }
-        // It cannot end well, so it goes whatever its cause. A schedule or a compromise that began it stays, and begins the next one.
+        // A rotation to a root that is not yet valid cannot succeed, so abandon it regardless of its cause. The
+        // schedule or compromise that triggered it remains and starts the next rotation.
         if self.is_rotation_to_future_root(change.now) {
             self.abandon(change, &rotation);
             return Ok(Outcome::Done);
@@ -294,14 +298,16 @@ impl State {
             return Ok(begun);
         }
         self.forget_schedule_of(change, &rotation);
-        // Before that level a second word to take a rotation back came with the number of the roll back that the first had begun.
+        // Below this feature level, a repeated rollback request carried the ID of the rollback that the first request
+        // had started, so it must not cancel that rollback.
         if rotation.cause != RotationCause::RollBack || self.supports(ROTATIONS) {
             self.abandon(change, &rotation);
         }
         Ok(Outcome::Done)
     }
 
-    /// Two operators may say the same; the second has what he wants already.
+    /// Returns whether this rotation was already rolled back. This makes the request idempotent when two operators send
+    /// it.
     fn was_taken_back(&self, rotation: Revision) -> bool {
         self.taken_back.as_ref().is_some_and(|taken| taken.rotation.id == rotation)
     }
@@ -313,27 +319,29 @@ impl State {
         }
     }
 
-    /// What an operator marked as not to be relied on, or who is in other hands could open, never becomes active again.
+    /// Rejects a rollback to a root that is tainted or whose key was compromised. Such a root must never become active
+    /// again.
     fn check_can_come_back(&self, rotation: &Rotation) -> Result<(), Rejection> {
         if !self.supports(RIGHTS) {
             return Ok(());
         }
         let former = rotation.former;
         let why = match self.tainted(&former) {
-            _ if rotation.cause == RotationCause::Compromise => "its key was in other hands".into(),
+            _ if rotation.cause == RotationCause::Compromise => "its key was compromised".into(),
             Some(tainted) => format!("it is tainted: {}", tainted.reason),
             None => return Ok(()),
         };
         let reason =
-            format!("the root {former} must not become active again, {why}; `carrack ca rotate` makes a new one");
-        Err(check::invalid(format!("the roll back of rotation {}", rotation.id), reason))
+            format!("root {former} cannot be reactivated because {why}; run `carrack ca rotate` to create a new root");
+        Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason))
     }
 
-    /// Nothing is issued under its root, and nothing ever was. The rotation before stays the one that can be taken back.
+    /// Cancels a rotation that has not activated its root. The previous rotation remains the one that can be rolled
+    /// back.
     fn abandon(&mut self, change: &mut Change, rotation: &Arc<Rotation>) {
         let is_roll_back = rotation.cause == RotationCause::RollBack;
         match rotation.root.and_then(|root| self.mesh.find(&root).cloned()) {
-            // It was active before, and leaves under it may be in use: it drains on.
+            // This root was active before and may have leaves in use, so it continues to drain.
             Some(root) if is_roll_back => {
                 let (phase, phase_since) = (RootPhase::Retired, change.now);
                 self.put_root(change, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
@@ -349,7 +357,7 @@ impl State {
             let was_activated = last.end != RotationEnd::Abandoned && last.rotation.root == active;
             was_activated && self.mesh.find(&last.rotation.former).is_some()
         });
-        // What the roll back was to undo stands.
+        // The rollback is canceled, so the rotation that it would have undone counts as finished again.
         let last = last.map(|last| match last.end {
             RotationEnd::RolledBack if is_roll_back && last.rotation.cause != RotationCause::RollBack => {
                 Arc::new(LastRotation { end: RotationEnd::Finished, ..LastRotation::clone(&last) })
@@ -361,7 +369,8 @@ impl State {
         self.last_rotation = last.or(self.last_rotation.take());
     }
 
-    /// One that began by itself would begin again at once: an operator who takes it back has another mind.
+    /// Disables the rotation schedule if it triggered this rotation. Otherwise the rotation that the operator has just
+    /// rolled back would restart immediately.
     fn forget_schedule_of(&mut self, change: &mut Change, rotation: &Rotation) {
         let is_scheduled = matches!(rotation.cause, RotationCause::Schedule | RotationCause::Expiry);
         if is_scheduled {
@@ -369,26 +378,27 @@ impl State {
         }
     }
 
-    /// The root that was active before the latest activation becomes active again, by the same steps.
+    /// Starts a rotation back to the root that was active before the latest activation. It uses the same steps as any
+    /// other rotation.
     fn begin_roll_back(&mut self, change: &mut Change, rotation: &Rotation) -> Result<Outcome, Rejection> {
         let refused =
-            |reason: String| Err(check::invalid(format!("the roll back of rotation {}", rotation.id), reason));
+            |reason: String| Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason));
         let active = self.mesh.active().map(|root| root.made.id);
         if active != rotation.root {
-            return refused("only the latest activation can be rolled back, and there was another one since".into());
+            return refused("only the latest activation can be rolled back, and another root has been activated since".into());
         }
         let Some(former) = self.mesh.find(&rotation.former).cloned() else {
-            return refused(format!("the former root {} is pruned", rotation.former));
+            return refused(format!("the previous root {} has already been pruned", rotation.former));
         };
         if former.made.not_after <= change.now.plus(self.config.config.leaf_ttl) {
             let (id, end) = (rotation.former, former.made.not_after);
             return refused(format!(
-                "the former root {id} ends at {end}, before the leaves that would be issued under it"
+                "the previous root {id} expires at {end}, before the certificates that it would issue"
             ));
         }
         if self.supports(CLOCKS) && former.made.not_before > change.now {
             let (id, begin) = (rotation.former, former.made.not_before);
-            return refused(format!("the former root {id} is not valid before {begin}"));
+            return refused(format!("the previous root {id} is not valid before {begin}"));
         }
         if self.is_halted() {
             return Err(Rejection::Halted);
@@ -407,7 +417,8 @@ impl State {
             former: rotation.root.unwrap_or(rotation.former),
             to_make: None,
             root: Some(rotation.former),
-            // Whoever has the root that is active has the former one too: it was never taken out of a bundle.
+            // No cross-signing is needed: the previous root never left the trust bundle, so every verifier that has the
+            // active root has it too.
             is_bridged: false,
             is_paused: false,
             is_forced: false,
@@ -436,6 +447,6 @@ impl State {
     fn found_rotation(&self, id: Revision) -> Result<Arc<Rotation>, Rejection> {
         self.only_in_primary("the root")?;
         let found = self.rotation.clone().filter(|rotation| rotation.id == id);
-        found.ok_or_else(|| check::not_found(format!("rotation {id} under way")))
+        found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
     }
 }

@@ -1,4 +1,5 @@
-//! The DNS names of services are written in the primary, and followed by the secondaries together with the policies.
+//! Applies commands that assign DNS names to services. They are written in the primary, and secondaries replicate them
+//! as part of the policies table.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,7 +18,7 @@ use crate::{
 };
 
 impl State {
-    /// The DNS names of services.
+    /// Returns the DNS names assigned to services.
     pub const fn named_services(&self) -> &NamedServices {
         &self.named_services
     }
@@ -30,7 +31,7 @@ impl State {
         names: &BTreeSet<DnsName>,
         takes_over: bool,
     ) -> Result<Outcome, Rejection> {
-        let what = || format!("the DNS names of the service `{service}`");
+        let what = || format!("the DNS name list of service `{service}`");
         self.only_in_primary("a service's DNS names")?;
         self.require_readers(SERVICE_NAMES)?;
         let former = self.named_services.of(service).cloned();
@@ -54,7 +55,8 @@ impl State {
         for name in &new {
             self.check_new_name(change, service, name, takes_over)?;
         }
-        // The last check, so that a refusal changes nothing: there is room as soon as one record is forgotten.
+        // This must be the last check, so that a rejected command changes nothing. If the cleanup removes any record,
+        // the limit check passes.
         if former.is_none() {
             self.forget_released_names(change);
             check::room("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
@@ -69,7 +71,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// A name is one service's. While leaves of a former one may have it, whoever wants it says that this is meant.
+    /// Checks that a DNS name can be assigned to `service`. A name belongs to one service. Reassigning it requires
+    /// `takes_over` while another service owns it or may still have certificates with it.
     fn check_new_name(
         &self,
         change: &Change,
@@ -84,11 +87,11 @@ impl State {
         if let Some(owner) = self.named_services.owner(name) {
             return match takes_over {
                 true if owner.modified == change.revision() => {
-                    Err(change.written_here(format!("the DNS names of the service `{}`", owner.service)))
+                    Err(change.written_here(format!("the DNS name list of service `{}`", owner.service)))
                 }
                 true => Ok(()),
                 false => refused(format!(
-                    "it is the service `{}`'s; `--take-over` moves it to `{service}`, and the leaves that have it keep it until they end",
+                    "it belongs to service `{}`; use `--take-over` to move it to `{service}` (existing certificates keep the name until they expire)",
                     owner.service
                 )),
             };
@@ -96,14 +99,15 @@ impl State {
         let former = self.named_services.former_owner(name, service, change.ended_by);
         match former.filter(|_| !takes_over) {
             Some((former, until)) => refused(format!(
-                "leaves of the service `{}` may have it until {until}; `--take-over` gives it to `{service}` before",
+                "certificates of service `{}` may contain it until {until}; use `--take-over` to assign it to `{service}` before then",
                 former.service
             )),
             None => Ok(()),
         }
     }
 
-    /// Writes a service's names, and remembers those that it had while its leaves may have them.
+    /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
+    /// them.
     fn write_names(&mut self, change: &mut Change, service: &Name, names: BTreeSet<DnsName>) {
         let former = self.named_services.of(service).cloned();
         let created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -136,7 +140,8 @@ impl State {
         }
     }
 
-    /// Until when a leaf of the service may have the name. What other datacenters have issued is not known here.
+    /// Returns the latest time at which a certificate of the service may contain the name. Certificates from other
+    /// datacenters are unknown here, so a full `LeafCertTTL` is assumed for them.
     fn last_end_of(&self, service: &Name, name: &DnsName) -> Timestamp {
         let own = self.cluster.as_ref().map(|cluster| {
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service.clone())
@@ -153,27 +158,27 @@ impl State {
         if self.datacenters.is_empty() { here } else { here.max(elsewhere) }
     }
 
-    /// Deletes the records of services that have no name, and whose leaves have none any more.
+    /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
     fn forget_released_names(&mut self, change: &mut Change) {
         let over = self.named_services.all().filter(|record| record.is_over(change.ended_by));
         let over: Vec<NamedKey> = over.map(|record| record.key()).collect();
         over.into_iter().for_each(|key| self.forget_names(change, key));
     }
 
-    /// With a namespace go the names of its services.
+    /// Releases the DNS names of all services in a deleted namespace.
     pub(super) fn release_names_in(&mut self, change: &mut Change, namespace: &str) {
         let inside = self.named_services.all().filter(|record| record.service.namespace() == namespace);
         let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
         inside.iter().for_each(|service| self.write_names(change, service, BTreeSet::new()));
     }
 
-    /// Refuses a leaf with a DNS name that is not its service's.
+    /// Rejects a leaf with a DNS name that is not assigned to its service.
     pub(super) fn check_names_of_leaf(&self, issuance: &Issuance, names: &BTreeSet<DnsName>) -> Result<(), Rejection> {
-        check::at_most("DNS names of a leaf", names.len(), NAMES_MAX)?;
+        check::at_most("DNS names in a certificate", names.len(), NAMES_MAX)?;
         self.check_names_of(&issuance.identity, names).map_err(|reason| Rejection::GrantRefused { reason })
     }
 
-    /// Why an identity may not have these DNS names.
+    /// Checks that all of these DNS names are assigned to the identity. The error is a message for the user.
     pub fn check_names_of(&self, identity: &Identity, names: &BTreeSet<DnsName>) -> Result<(), String> {
         let service = match identity {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
@@ -184,26 +189,25 @@ impl State {
         let Some(name) = foreign else { return Ok(()) };
         Err(match service {
             Some(service) => format!(
-                "the DNS name `{name}` is not the service `{service}`'s; `carrack service names {service} --dns {name}` gives it, if no other \
-                 service has it"
+                "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign it with `carrack service names {service} --dns {name}`"
             ),
             None => {
-                format!("the DNS name `{name}` cannot be given: only services have DNS names, and {identity} is none")
+                format!("the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not a service")
             }
         })
     }
 
     pub(super) fn check_followed_names(&self, put: &[ServiceNames]) -> Result<(), Rejection> {
-        // Those that the primary has deleted meanwhile may still be here while its table is read anew.
+        // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
         let new = put.iter().filter(|record| self.named_services.of(&record.service).is_none()).count();
         check::at_most("services with DNS names", self.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
         put.iter().try_for_each(|record| {
             check::at_most("DNS names of a service", record.names.len(), NAMES_MAX)?;
-            check::at_most("DNS names that a service had", record.released.len(), RELEASED_MAX)
+            check::at_most("released DNS names of a service", record.released.len(), RELEASED_MAX)
         })
     }
 
-    /// `deleted` has the ids of policies and roles, too.
+    /// Applies replicated changes to services' DNS names. `deleted` also contains the IDs of policies and roles.
     pub(super) fn follow_names(
         &mut self,
         change: &mut Change,

@@ -1,4 +1,4 @@
-//! What agents have seen of their services' clients is added up.
+//! Aggregates the client connections that agents report for their services.
 
 use super::{Change, State, check};
 use crate::{
@@ -7,14 +7,14 @@ use crate::{
 };
 
 impl State {
-    /// Who talks to whom in this datacenter.
+    /// Returns the observed service-to-service traffic in this datacenter.
     pub const fn flows(&self) -> &Flows {
         &self.flows
     }
 
     pub(super) fn note_flows(&mut self, change: &mut Change, seen: &[Seen]) -> Result<Outcome, Rejection> {
-        check::at_most("pairs in a report of who talks to whom", seen.len(), FLOWS_AT_ONCE_MAX)?;
-        seen.iter().try_for_each(|seen| check::text("what has decided", &seen.decider, DECIDER_BYTES_MAX))?;
+        check::at_most("source-destination pairs in a traffic report", seen.len(), FLOWS_AT_ONCE_MAX)?;
+        seen.iter().try_for_each(|seen| check::text("the decision source in a traffic report", &seen.decider, DECIDER_BYTES_MAX))?;
         for seen in seen {
             self.flows.add(seen, change.now);
             change.touch(WatchKey::Flows);

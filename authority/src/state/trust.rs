@@ -1,5 +1,5 @@
-//! The keys of JWT-SVIDs and the bundles of other trust domains are written in the primary, and followed by the secondaries together with the
-//! policies.
+//! Applies commands for JWT-SVID signing keys and the bundles of federated trust domains. Both are written in the
+//! primary, and secondaries replicate them as part of the policies table.
 
 use std::sync::Arc;
 
@@ -24,33 +24,32 @@ use crate::{
     },
 };
 
-/// The most keys of all servers: those of the largest federation, each with its next one.
+/// Maximum number of JWT signing keys in total. It allows a current and a next key for every server in the largest
+/// federation.
 const JWT_KEYS_MAX: usize = 4096;
 
 type Records<T> = OrdMap<Uuid, Arc<T>>;
 
 impl State {
-    /// The published keys of JWT-SVIDs, of every datacenter.
+    /// Returns the published JWT-SVID signing keys of all datacenters.
     pub fn jwt_keys(&self) -> impl Iterator<Item = &Arc<JwtKey>> {
         self.jwt_keys.values()
     }
 
-    /// One of them.
     pub fn jwt_key(&self, id: &KeyId) -> Option<&Arc<JwtKey>> {
         self.jwt_keys.get(&JwtKey::key_of(id))
     }
 
-    /// The bundles of other trust domains.
+    /// Returns the bundles of federated trust domains.
     pub fn federated_bundles(&self) -> impl Iterator<Item = &Arc<FederatedBundle>> {
         self.federated_bundles.values()
     }
 
-    /// That of one of them.
     pub fn federated_bundle(&self, trust_domain: &TrustDomain) -> Option<&Arc<FederatedBundle>> {
         self.federated_bundles.get(&FederatedBundle::key_of(trust_domain))
     }
 
-    /// Refuses a compromised server, which would otherwise replace the keys that its revocation deleted.
+    /// Rejects a compromised server, which would otherwise replace the keys that were deleted when it was revoked.
     pub fn check_may_publish_jwt_key(&self, datacenter: &Name, node: NodeId) -> Result<(), Rejection> {
         if self.compromised.contains_key(&(datacenter.clone(), node)) {
             let what = format!("a JWT key for server {node} of {datacenter}");
@@ -65,30 +64,30 @@ impl State {
         proposer: NodeId,
         wanted: &JwtKey,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a key of JWT-SVIDs")?;
+        self.only_in_primary("a JWT-SVID signing key")?;
         let (datacenter, node, id) = (&wanted.datacenter, wanted.node, wanted.public_key.id);
         if let Some(found) = self.jwt_key(&id) {
             let is_same = found.datacenter == *datacenter && found.node == node;
-            let taken = || Rejection::AlreadyExists { what: format!("a key {id} of JWT-SVIDs") };
+            let taken = || Rejection::AlreadyExists { what: format!("the JWT-SVID signing key {id}") };
             return if is_same { Ok(Outcome::Done) } else { Err(taken()) };
         }
         if self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter) {
             check::from_itself(node, proposer)?;
             self.found_member(node)?;
         } else if !self.has_told_of(datacenter, node) {
-            return Err(check::not_found(format!("server {node} among those of the datacenter `{datacenter}`")));
+            return Err(check::not_found(format!("server {node} in the server list reported by datacenter `{datacenter}`")));
         }
         if self.supports(COMPROMISED_JWT_KEYS) {
             self.check_may_publish_jwt_key(datacenter, node)?;
         }
         if !signs_jwts(wanted.public_key.kind) {
             let kind = wanted.public_key.kind;
-            return Err(check::invalid("the key", format!("SPIFFE has no JWT-SVIDs that are signed by {kind}")));
+            return Err(check::invalid("the key", format!("SPIFFE does not allow JWT-SVIDs to be signed by {kind} keys")));
         }
         check::der("the public key", &wanted.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
-        check::room("keys of JWT-SVIDs", self.jwt_keys.len(), JWT_KEYS_MAX)?;
+        check::room("JWT-SVID signing keys", self.jwt_keys.len(), JWT_KEYS_MAX)?;
         let own = self.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
-        check::room("keys of JWT-SVIDs of one server", own, KEYS_PER_SERVER_MAX)?;
+        check::room("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
         let signs_until = change.now.plus(KEY_SIGNS_FOR);
         let key = JwtKey {
             signs_until,
@@ -101,7 +100,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Another datacenter publishes a key.
+    /// Records that another datacenter now publishes this key.
     pub(super) fn confirm_jwt_key(&mut self, change: &mut Change, id: &KeyId, datacenter: &Name) -> Outcome {
         if let Some(mut key) = self.jwt_key(id).map(|key| JwtKey::clone(key))
             && key.unconfirmed.remove(datacenter)
@@ -112,7 +111,7 @@ impl State {
     }
 
     pub(super) fn delete_jwt_key(&mut self, change: &mut Change, id: &KeyId) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a key of JWT-SVIDs")?;
+        self.only_in_primary("a JWT-SVID signing key")?;
         self.forget_jwt_keys(change, |key| key.public_key.id == *id);
         Ok(Outcome::Done)
     }
@@ -133,7 +132,8 @@ impl State {
         }
     }
 
-    /// A server that is gone signs no more; what it has signed lives on for a while.
+    /// Retires the keys of removed servers. They stop signing immediately but stay published until the JWT-SVIDs that
+    /// they signed have expired.
     pub(super) fn retire_jwt_keys(&mut self, change: &mut Change, is_gone: impl Fn(&JwtKey) -> bool) {
         let (now, published_until) = (change.now, change.now.plus(JWT_SVID_TTL_MAX));
         let is_live = |key: &JwtKey| key.signs_until > now || key.not_after > published_until;
@@ -144,7 +144,8 @@ impl State {
         }
     }
 
-    /// The same for a server of this datacenter, if that is the primary: it hears of the others' servers by their own word.
+    /// Retires the keys of a removed local server if this datacenter is the primary. Removals in other datacenters are
+    /// handled when those datacenters report their server lists.
     pub(super) fn retire_own_jwt_keys(&mut self, change: &mut Change, node: NodeId) {
         let own = self.cluster.as_ref().filter(|_| self.primary.is_none()).map(|cluster| cluster.datacenter.clone());
         if let Some(own) = own {
@@ -152,12 +153,13 @@ impl State {
         }
     }
 
-    /// Whoever has the disk of a server that is in other hands can sign: what it has signed counts no more, at once.
+    /// Deletes a compromised server's keys immediately, which invalidates every JWT-SVID that they signed. An attacker
+    /// with the server's disk could sign with them.
     pub(super) fn distrust_jwt_keys(&mut self, change: &mut Change, datacenter: &Name, node: NodeId) {
         self.forget_jwt_keys(change, |key| key.datacenter == *datacenter && key.node == node);
     }
 
-    /// A datacenter that is gone publishes nothing more.
+    /// Retires a removed datacenter's keys, and stops waiting for it to confirm other keys.
     pub(super) fn forget_publisher(&mut self, change: &mut Change, datacenter: &Name) {
         self.retire_jwt_keys(change, |key| key.datacenter == *datacenter);
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(datacenter));
@@ -167,7 +169,7 @@ impl State {
         }
     }
 
-    /// In the primary: the secondaries hear of each end.
+    /// Deletes expired keys. Only the primary does this, and secondaries replicate each deletion.
     pub(super) fn expire_jwt_keys(&mut self, change: &mut Change) {
         if self.primary.is_none() && !self.jwt_keys.is_empty() {
             let now = change.ended_by;
@@ -175,14 +177,14 @@ impl State {
         }
     }
 
-    /// In a secondary: the keys that wait for its word. Its servers publish them from here on.
+    /// Returns the keys that this secondary has yet to confirm to the primary. Its servers already publish them.
     pub fn jwt_keys_to_confirm(&self) -> Vec<KeyId> {
         let Some(own) = self.cluster.as_ref().map(|cluster| &cluster.datacenter) else { return Vec::new() };
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(own));
         waiting.map(|key| key.public_key.id).collect()
     }
 
-    /// The command that notes that a datacenter publishes a key; `None`: that is noted.
+    /// Returns the command that records that a datacenter publishes a key, or `None` if no confirmation is pending.
     pub fn news_of_jwt_key(&self, id: &KeyId, datacenter: &Name) -> Option<Command> {
         let is_news = self.jwt_key(id).is_some_and(|key| key.unconfirmed.contains(datacenter));
         is_news.then(|| Command::ConfirmJwtKey { key: *id, datacenter: datacenter.clone() })
@@ -209,7 +211,7 @@ impl State {
             return Err(change.written_here(what()));
         }
         if self.cluster.as_ref().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
-            return Err(check::invalid(what(), "it is this datacenter's own, which the roots make"));
+            return Err(check::invalid(what(), "it is the local trust domain, whose bundle is built from this CA's roots"));
         }
         if former.is_none() {
             change.check_made_once(&what(), bundle.key())?;
@@ -218,7 +220,7 @@ impl State {
         check_bundle(&bundle)?;
         let others = self.federated_bundles().filter(|other| other.trust_domain != bundle.trust_domain);
         let bytes = others.map(|other| other.document.len()).sum::<usize>() + bundle.document.len();
-        check::at_most("bytes of the bundles of other trust domains", bytes, ALL_BUNDLES_BYTES_MAX)?;
+        check::at_most("bytes in the bundles of other trust domains", bytes, ALL_BUNDLES_BYTES_MAX)?;
         if former.is_none_or(|former| former.document != bundle.document) {
             bundle.came_at = change.now;
         }
@@ -244,10 +246,10 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The bounds of what the primary tells.
+    /// Checks the size limits of keys and bundles that are replicated from the primary.
     pub(super) fn check_followed_trust(&self, keys: &[JwtKey], bundles: &[FederatedBundle]) -> Result<(), Rejection> {
-        // Those that the primary has deleted meanwhile may still be here while its table is read anew.
-        check::at_most("keys of JWT-SVIDs", self.jwt_keys.len() + keys.len(), 2 * JWT_KEYS_MAX)?;
+        // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
+        check::at_most("JWT-SVID signing keys", self.jwt_keys.len() + keys.len(), 2 * JWT_KEYS_MAX)?;
         check::at_most(
             "bundles of other trust domains",
             self.federated_bundles.len() + bundles.len(),
@@ -257,7 +259,8 @@ impl State {
         bundles.iter().try_for_each(check_bundle)
     }
 
-    /// `deleted` has the ids of policies, roles and names, too.
+    /// Applies replicated changes to JWT signing keys and federated bundles. `deleted` also contains the IDs of
+    /// policies, roles and DNS name records.
     pub(super) fn follow_trust(
         &mut self,
         change: &mut Change,
@@ -274,7 +277,8 @@ impl State {
         }
     }
 
-    /// The number of this trust domain's bundle: it grows exactly when other roots or keys are in it.
+    /// Returns the sequence number of this trust domain's bundle. It increases exactly when the set of roots or JWT
+    /// keys changes.
     pub fn bundle_sequence(&self) -> u64 {
         self.bundle_version.map_or(1, |version| version.sequence)
     }
@@ -298,14 +302,14 @@ impl State {
 fn check_bundle(bundle: &FederatedBundle) -> Result<(), Rejection> {
     check::text("the bundle", &bundle.document, BUNDLE_BYTES_MAX)?;
     let Some(endpoint) = &bundle.endpoint else { return Ok(()) };
-    check::text("the bundle's address", &endpoint.url, URL_BYTES_MAX)?;
+    check::text("the bundle endpoint URL", &endpoint.url, URL_BYTES_MAX)?;
     match &endpoint.profile {
         BundleProfile::Web => Ok(()),
-        BundleProfile::Spiffe(id) => check::text("the SPIFFE id of the bundle's server", id, SPIFFE_ID_BYTES_MAX),
+        BundleProfile::Spiffe(id) => check::text("the SPIFFE ID of the bundle endpoint", id, SPIFFE_ID_BYTES_MAX),
     }
 }
 
-/// Takes over what the primary tells of one kind of record; whether anything has changed.
+/// Applies replicated changes to one kind of record. Returns whether anything changed.
 fn follow<T: Followed>(
     here: &mut Records<T>,
     revision: Revision,

@@ -1,4 +1,5 @@
-//! A CA that can sign: its certificate was read once, and every certificate that it signs is read again before release.
+//! A signing CA: a parsed CA certificate together with its key. Every certificate that it signs is parsed again and
+//! checked before it is released.
 
 use std::{fmt, sync::Arc};
 
@@ -16,86 +17,81 @@ use crate::{
     spiffe::TrustDomain,
 };
 
-/// Why no certificate was issued.
+/// An error while issuing a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
-    /// The CA's own certificate, or the one that was just signed, cannot be read.
+    /// The CA certificate or the newly signed certificate cannot be parsed.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// The key's keeper or the encoder refused.
+    /// The signer or the encoder failed.
     #[error(transparent)]
     Signing(#[from] SigningError),
-    /// The issuer or the root ends.
+    /// The issuer or the root has expired.
     #[error(transparent)]
     NoTimeLeft(#[from] NoTimeLeft),
-    /// The certificate must not sign others.
-    #[error("the certificate with the key {key} cannot sign: {reason}")]
+    /// The certificate is not usable as a CA.
+    #[error("the certificate for key {key} cannot sign certificates: {reason}")]
     NotACa {
-        /// The key that it certifies.
+        /// The ID of the certificate's public key.
         key: KeyId,
-        /// What is missing.
         reason: &'static str,
     },
-    /// The certificate belongs to another key than the signer's.
-    #[error("the CA certificate is for the key {certificate}, but the signer has the key {signer}")]
+    /// The CA certificate does not match the signer's key.
+    #[error("the CA certificate is for key {certificate}, but the signer has key {signer}")]
     AnotherKey {
-        /// The certificate's key.
         certificate: KeyId,
-        /// The signer's key.
         signer: KeyId,
     },
-    /// The request is for another trust domain.
-    #[error("the request is for the trust domain `{asked}`, this CA is for `{own}`")]
+    /// The CSR is for another trust domain.
+    #[error("the CSR is for trust domain `{asked}`, but this CA issues for `{own}`")]
     ForeignTrustDomain {
-        /// What it asks for.
+        /// The requested trust domain.
         asked: TrustDomain,
-        /// What is issued here.
+        /// This CA's trust domain.
         own: TrustDomain,
     },
-    /// The identity is not one that is issued here.
+    /// This CA does not issue certificates for the requested identity.
     #[error(transparent)]
     Foreign(#[from] crate::leaf::ForeignIdentity),
-    /// The certificate that was signed is not what was asked for. It is not released.
-    #[error("the signed certificate differs from what was asked for in its {what}; it is not released")]
+    /// The signed certificate does not match the request, so it is discarded.
+    #[error("the signed certificate has unexpected contents ({what}) and was discarded")]
     Differs {
-        /// Where it differs.
+        /// The field that differs.
         what: &'static str,
     },
-    /// More names than one certificate takes.
-    #[error("{count} names for one certificate, at most {count_max} are allowed")]
+    /// The request has too many subject alternative names.
+    #[error("{count} names were requested for one certificate, but at most {count_max} are allowed")]
     TooManyNames {
-        /// How many.
         count: usize,
-        /// The limit.
         count_max: usize,
     },
 }
 
-/// A certificate, with what it says as it was read back.
+/// A certificate together with its parsed fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedCertificate {
-    /// The certificate.
     pub der: Der,
-    /// What it says.
+    /// The fields as parsed from `der`.
     pub facts: CertificateFacts,
 }
 
-/// Whom a certificate is for: a key, and the key identifier that names it.
+/// The subject of a certificate to be signed: a public key and its key identifier.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject<'a> {
     pub(crate) key: &'a PublicKey,
     pub(crate) key_identifier: &'a [u8],
-    /// The name of another certificate, which this one is to have byte by byte; `None`: the template's.
+    /// A subject name to copy byte for byte from another certificate, or `None` to use the template's name.
     pub(crate) name: Option<&'a Der>,
 }
 
 impl<'a> Subject<'a> {
-    /// The key, named as RFC 7093 does it.
+    /// Creates a subject whose key identifier is computed as in RFC 7093.
     pub(crate) const fn new(key: &'a PublicKey) -> Self {
         Self { key, key_identifier: &key.id.0, name: None }
     }
 
-    /// The key of another certificate, under its identifier and its name. One without identifier gets that of RFC 7093.
+    /// Copies the key, key identifier and subject name of another certificate. A missing key identifier is computed as
+    /// in RFC 7093.
     pub(crate) fn of(other: &'a CertificateFacts) -> Self {
         let CertificateFacts { public_key: key, key_identifier, subject, .. } = other;
         let key_identifier = if key_identifier.is_empty() { &key.id.0 } else { key_identifier.as_slice() };
@@ -103,7 +99,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// A CA certificate together with its key.
+/// A CA certificate together with the signer for its key.
 pub struct CertificateAuthority {
     certificate: Der,
     facts: CertificateFacts,
@@ -114,7 +110,7 @@ pub struct CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Takes a CA certificate and the signer of its key.
+    /// Creates a CA from its certificate and the signer for its key.
     pub fn new(certificate: Der, signer: Arc<dyn Signer>) -> Result<Self, IssueError> {
         let facts = CertificateFacts::read(certificate.as_bytes())?;
         if facts.public_key != *signer.public_key() {
@@ -127,34 +123,33 @@ impl CertificateAuthority {
         Ok(Self { certificate, facts, key_id, issuer_params, bounds, signer })
     }
 
-    /// The same CA, whose certificates also stay within the dates of its root.
+    /// Restricts the certificates that this CA signs to the validity period of its root.
     #[must_use]
     pub fn under(mut self, root: &CertificateFacts) -> Self {
         self.bounds = self.bounds.within(Validity { not_before: root.not_before, not_after: root.not_after });
         self
     }
 
-    /// Its certificate.
     pub const fn certificate(&self) -> &Der {
         &self.certificate
     }
 
-    /// What its certificate says.
+    /// Returns the parsed fields of the CA certificate.
     pub const fn facts(&self) -> &CertificateFacts {
         &self.facts
     }
 
-    /// Its subject key identifier.
+    /// Returns the CA's subject key identifier.
     pub const fn key_id(&self) -> KeyId {
         self.key_id
     }
 
-    /// The dates that none of its certificates leaves.
+    /// Returns the validity period that bounds all certificates signed by this CA.
     pub const fn bounds(&self) -> Validity {
         self.bounds
     }
 
-    /// Signs a certificate for a key, by a template of policy, and reads it back.
+    /// Signs a certificate for `subject` from a policy template, then parses and checks the result.
     pub(crate) fn sign(
         &self,
         mut template: CertificateParams,
@@ -186,13 +181,13 @@ impl fmt::Debug for CertificateAuthority {
 fn check_ca(facts: &CertificateFacts) -> Result<KeyId, IssueError> {
     let refuse = |reason| Err(IssueError::NotACa { key: facts.public_key.id, reason });
     if !facts.is_ca {
-        return refuse("it is no CA certificate");
+        return refuse("it is not a CA certificate");
     }
     if facts.key_usages.is_some_and(|usages| !usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
         return refuse("its key usage lacks keyCertSign");
     }
     if facts.has_empty_subject() {
-        return refuse("its subject is empty, so that what it signs would have no issuer name");
+        return refuse("its subject is empty, so the certificates that it signs would have no issuer name");
     }
     match facts.key_id {
         Some(key_id) => Ok(key_id),
@@ -200,7 +195,7 @@ fn check_ca(facts: &CertificateFacts) -> Result<KeyId, IssueError> {
     }
 }
 
-/// Signs a root with its own key.
+/// Self-signs a root certificate.
 pub(crate) fn sign_root(
     template: CertificateParams,
     signer: &dyn Signer,
@@ -210,7 +205,7 @@ pub(crate) fn sign_root(
     sign_root_as(template, signer, signer.public_key().id, serial, dates)
 }
 
-/// The same with another subject key identifier.
+/// Self-signs a root certificate with the given subject key identifier.
 pub(crate) fn sign_root_as(
     mut template: CertificateParams,
     signer: &dyn Signer,
@@ -242,7 +237,8 @@ pub(crate) fn fill(
     Ok(())
 }
 
-/// Reads what was just signed (about 2 us): rcgen's other way of issuing has certified another key than the request's.
+/// Parses and checks a newly signed certificate, which takes about 2 microseconds. This guards against encoder bugs:
+/// rcgen's other issuing API has certified a key other than the one in the CSR.
 fn read_back(
     der: &[u8],
     subject: Subject<'_>,

@@ -1,4 +1,5 @@
-//! The profiles of CA certificates (RFC 5280, X509-SVID section 4): roots, bridges, issuers. Built from policy, never from a request.
+//! Profiles for CA certificates (RFC 5280, X509-SVID section 4): roots, cross-signed certificates and issuers. Their
+//! contents come from policy and are never copied from a CSR.
 
 use std::time::Duration;
 
@@ -20,62 +21,59 @@ use crate::{
     time::Timestamp,
 };
 
-/// How many CAs may follow a bridge: one, the issuer. With none, `leaf <- issuer <- bridge <- old root` does not verify.
+/// The path length of a cross-signed certificate. It allows one CA below it, the issuer. With 0, the chain
+/// `leaf <- issuer <- cross-signed certificate <- old root` would not verify.
 pub const BRIDGE_PATH_LENGTH: u8 = 1;
-/// How many CAs may follow an issuer: none.
+/// The path length of an issuer, which cannot have CAs below it.
 pub const ISSUER_PATH_LENGTH: u8 = 0;
 
-/// A new root of the mesh CA.
+/// The parameters for a new mesh CA root.
 #[derive(Clone, Copy, Debug)]
 pub struct RootProfile<'a> {
-    /// The trust domain that it is for.
     pub trust_domain: &'a TrustDomain,
-    /// Its serial number.
     pub serial: Serial,
-    /// The time.
+    /// The signing time.
     pub now: Timestamp,
-    /// How long it lives.
     pub ttl: Duration,
 }
 
-/// An issuer: the CA certificate of one server.
+/// The parameters for an issuer, which is one server's intermediate CA certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct IssuerProfile<'a> {
-    /// The request of the server's key.
+    /// The CSR for the server's key.
     pub csr: &'a VerifiedIssuerCsr,
-    /// The trust domain of this CA; a request for another is refused.
+    /// This CA's trust domain. A CSR for another trust domain is rejected.
     pub trust_domain: &'a TrustDomain,
     /// The server's datacenter.
     pub datacenter: &'a Name,
     /// The server's name.
     pub server: &'a Name,
-    /// Its serial number.
     pub serial: Serial,
-    /// The time.
+    /// The signing time.
     pub now: Timestamp,
-    /// How long it lives.
     pub ttl: Duration,
 }
 
-/// A bridge: a certificate for the next root's key and name, signed by the active root. Verifiers that know only the latter follow it.
+/// The parameters for a cross-signed certificate, which certifies the new root's key and name with the active root's
+/// signature. Verifiers that trust only the active root use it to build a path.
 #[derive(Clone, Copy, Debug)]
 pub struct BridgeProfile<'a> {
-    /// The next root.
     pub new_root: &'a CertificateFacts,
-    /// The trust domain of both.
+    /// The trust domain of both roots.
     pub trust_domain: &'a TrustDomain,
-    /// Its serial number.
     pub serial: Serial,
-    /// The time.
+    /// The signing time.
     pub now: Timestamp,
 }
 
-/// Makes a self-signed root. It has no path length, which would break chains over a bridge, and its subject names its key.
+/// Creates a self-signed root whose subject includes its key ID. The root has no path length constraint, because one
+/// would break chains through a cross-signed certificate.
 pub fn make_root(signer: &dyn Signer, profile: &RootProfile<'_>) -> Result<SignedCertificate, IssueError> {
     make_root_as(signer, profile, signer.public_key().id)
 }
 
-/// The same with another subject key identifier: some CAs give none but their own to what they cross-sign.
+/// Creates a self-signed root with the given subject key identifier. Some external CAs always put their own identifier
+/// in the certificates that they cross-sign.
 pub fn make_root_as(
     signer: &dyn Signer,
     profile: &RootProfile<'_>,
@@ -87,12 +85,12 @@ pub fn make_root_as(
     sign_root_as(template, signer, key_id, serial, Validity::UNBOUNDED.starting(now, ttl)?)
 }
 
-/// Signs the CA certificate of one server.
+/// Signs an issuer, which is one server's intermediate CA certificate.
 pub fn sign_issuer(root: &CertificateAuthority, profile: &IssuerProfile<'_>) -> Result<SignedCertificate, IssueError> {
     sign_issuer_as(root, profile, profile.csr.public_key().id)
 }
 
-/// The same with another subject key identifier, as CAs outside of the servers compute their own.
+/// Signs an issuer with the given subject key identifier. External CAs compute identifiers in their own way.
 pub fn sign_issuer_as(
     root: &CertificateAuthority,
     profile: &IssuerProfile<'_>,
@@ -114,47 +112,52 @@ pub fn sign_issuer_as(
     )
 }
 
-/// Cross-signs the next root with the old one's key. The bridge lasts as long as both roots do: a server sends no bridge that expires before
-/// the leaf.
+/// Cross-signs the new root with the old root's key. The certificate is valid for as long as both roots are, because a
+/// server does not send one that expires before the leaf.
 pub fn sign_bridge(
     old_root: &CertificateAuthority,
     profile: &BridgeProfile<'_>,
 ) -> Result<SignedCertificate, IssueError> {
     let BridgeProfile { new_root, trust_domain, serial, .. } = *profile;
     let dates = bridge_dates(old_root.facts(), profile)?;
-    // The name is replaced by the next root's own; without one here the encoder would make the URI critical.
+    // This placeholder is replaced with the new root's subject. With an empty subject, the encoder would mark the URI
+    // SAN as critical.
     let placeholder = ca_name("carrack bridge", "", &new_root.public_key.id, trust_domain.as_str());
     let template = ca_template(placeholder, trust_domain, Some(BRIDGE_PATH_LENGTH))?;
     let subject = Subject::of(new_root);
     old_root.sign(template, subject, serial, dates)
 }
 
-/// The dates of a bridge; an error where none can lead from one root to the other.
+/// Returns the validity period for a cross-signed certificate. Fails if the old root cannot cross-sign the new one.
 pub(crate) fn bridge_dates(old_root: &CertificateFacts, profile: &BridgeProfile<'_>) -> Result<Validity, IssueError> {
     let BridgeProfile { new_root, now, .. } = *profile;
     let refuse = |reason| Err(IssueError::NotACa { key: new_root.public_key.id, reason });
     if !new_root.is_ca {
-        return refuse("the next root is no CA certificate");
+        return refuse("the next root is not a CA certificate");
     }
     if new_root.key_id.is_none() {
         return refuse("the next root has no subject key identifier");
     }
-    // Verifiers look for issuers by name and stop at the first one: with two roots of one name some would never find the path.
+    // Some verifiers look up issuers by name and stop at the first match. They would never find the path if both roots
+    // had the same name.
     if new_root.subject == old_root.subject {
-        return refuse("the next root has the name of this one");
+        return refuse("the next root has the same subject as the current root");
     }
     if new_root.public_key == old_root.public_key {
-        return refuse("the next root has the key of this one");
+        return refuse("the next root has the same key as the current root");
     }
     expect_room_below(old_root, old_root.key_id.unwrap_or(old_root.public_key.id), BRIDGE_PATH_LENGTH)?;
     let dates_of = |root: &CertificateFacts| Validity { not_before: root.not_before, not_after: root.not_after };
     let bounds = dates_of(old_root).within(dates_of(new_root));
-    // It is valid as early as the new root: a slow provider may sign the bridge after the first issuers.
+    // Start the validity period as early as both roots allow, because a slow provider may cross-sign after the first
+    // issuers were signed.
     Ok(Validity { not_before: bounds.not_before, ..bounds.starting(now, Duration::MAX)? })
 }
 
-/// Signs a self-signed twin of a company's intermediate CA, with its name, key, dates and limits. OpenSSL, and so Python and Node, accepts only
-/// a self-signed certificate as trust anchor by default. `name_constraints`: the value of that extension in the original.
+/// Creates a self-signed copy of an enterprise intermediate CA, with the same subject, key, validity and constraints.
+/// By default OpenSSL, and therefore Python and Node, accepts only self-signed trust anchors.
+///
+/// `name_constraints` is the value of that extension in the original certificate.
 pub fn sign_anchor(
     own: &CertificateAuthority,
     trust_domain: &TrustDomain,
@@ -162,7 +165,8 @@ pub fn sign_anchor(
     name_constraints: Option<Vec<u8>>,
 ) -> Result<SignedCertificate, IssueError> {
     let facts = own.facts();
-    // The name is replaced by its own; without one here the encoder would make the URI critical.
+    // This placeholder is replaced with the CA's own subject. With an empty subject, the encoder would mark the URI SAN
+    // as critical.
     let placeholder = ca_name("carrack anchor", "", &own.key_id(), trust_domain.as_str());
     let mut template = ca_template(placeholder, trust_domain, facts.path_length)?;
     template.custom_extensions = name_constraints.into_iter().map(critical_name_constraints).collect();
@@ -175,7 +179,7 @@ pub(crate) fn critical_name_constraints(value: Vec<u8>) -> CustomExtension {
     extension
 }
 
-/// Whether a root's path length lets it sign a bridge.
+/// Returns whether a root's path length constraint allows it to cross-sign another root.
 pub fn has_room_for_bridge(root: &CertificateFacts) -> bool {
     has_room_below(root, BRIDGE_PATH_LENGTH)
 }
@@ -188,11 +192,12 @@ fn expect_room_below(ca: &CertificateFacts, key: KeyId, path_length: u8) -> Resu
     if has_room_below(ca, path_length) {
         Ok(())
     } else {
-        Err(IssueError::NotACa { key, reason: "its path length leaves no room for another CA" })
+        Err(IssueError::NotACa { key, reason: "its path length constraint does not allow the required CAs below it" })
     }
 }
 
-/// A CA certificate: critical basic constraints, keyCertSign and cRLSign, the URI of the trust domain without a path.
+/// Returns the template for a CA certificate: critical basic constraints, keyCertSign and cRLSign, and the trust
+/// domain's URI without a path.
 pub(crate) fn ca_template(
     name: DistinguishedName,
     trust_domain: &TrustDomain,

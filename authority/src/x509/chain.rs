@@ -1,7 +1,8 @@
-//! Chains: what a peer presents is verified to an anchor, and what is served or taken over is checked before it is used.
+//! Verifies a peer's certificate chain against trust anchors, and checks CA certificates and chains before they are
+//! stored or served.
 //!
-//! rustls-webpki builds and verifies paths, but looks neither at an anchor's path length nor at its dates, nor at a leaf's
-//! key usage, as OpenSSL, GnuTLS and Go do: these checks are added to each path that it finds.
+//! rustls-webpki builds and verifies paths. Unlike OpenSSL, GnuTLS and Go, it ignores an anchor's path length and
+//! validity period, and a leaf's key usage. This module adds those checks to each path that it finds.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -23,19 +24,20 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most certificates that a peer may present beside its own: an issuer and a bridge, and for each of the two roots that a bridge
-/// is between, where it is an operator's, its own certificate and three more ([`crate::root::ROOT_CHAIN_MAX`] with the top one, which
-/// is not served). It bounds the cost of path building (RUSTSEC-2023-0052).
+/// Maximum number of intermediates that a peer may present. The limit bounds the cost of path building
+/// (RUSTSEC-2023-0052).
+///
+/// It allows an issuer, a cross-signed certificate, and four certificates for each of the two roots if they are
+/// operator-supplied: the root itself and three parents. [`crate::root::ROOT_CHAIN_MAX`] also counts the top CA, which
+/// is not served.
 pub const INTERMEDIATES_MAX: usize = 10;
-/// The most anchors: the bundle of one trust domain, whose root set has at most ten.
+/// Maximum number of trust anchors. They are the bundle of one trust domain, and carrack's own has at most ten roots.
 pub const ANCHORS_MAX: usize = 32;
 
-/// What the peer is in the handshake.
+/// The peer's role in the TLS handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// The TLS client.
     Client,
-    /// The TLS server.
     Server,
 }
 
@@ -51,63 +53,58 @@ impl Usage {
 /// The rules that a leaf must follow.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Profile {
-    /// carrack's own: the extended key usage is present, and the leaf does not outlive its issuer.
+    /// carrack's own profile: the extended key usage must be present, and the leaf must not outlive its issuer.
     Own,
-    /// Only those of X509-SVID and RFC 5280, which require neither.
+    /// Only the rules of X509-SVID and RFC 5280, which allow a missing extended key usage and a leaf that outlives its
+    /// issuer.
     Standard,
 }
 
-/// Why a chain is refused.
+/// An error while verifying a certificate chain.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// More certificates than are looked at.
-    #[error("{count} {what}, at most {count_max} are allowed")]
+    /// The input has more certificates than the limit allows.
+    #[error("there are {count} {what}, but at most {count_max} are allowed")]
     TooMany {
-        /// What there is too much of.
+        /// The kind of certificate that exceeds the limit.
         what: &'static str,
-        /// How many.
         count: usize,
-        /// The limit.
         count_max: usize,
     },
-    /// A certificate that cannot be read, or that another key signed.
+    /// A certificate cannot be parsed, or was not signed by the expected key.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// No path to an anchor.
-    #[error("the certificate does not lead to a trusted root: {}", crate::error_text::path_error(.0))]
+    /// There is no path to a trust anchor.
+    #[error("the certificate does not chain to a trusted root: {}", crate::error_text::path_error(.0))]
     Untrusted(webpki::Error),
-    /// A certificate is used for what it is not made for.
-    #[error("the certificate of the key {key} is refused: {reason}")]
+    /// A certificate is not suitable for its position or use in the chain.
+    #[error("the certificate for key {key} is refused: {reason}")]
     Unsuited {
-        /// The key that it certifies.
+        /// The ID of the certificate's public key.
         key: KeyId,
-        /// What is wrong.
         reason: &'static str,
     },
-    /// A certificate outside of its dates.
-    #[error("the certificate of the key {key} is valid from {not_before} to {not_after}, and it is {now}")]
+    /// A certificate has expired or is not valid yet.
+    #[error("the certificate for key {key} is valid only from {not_before} to {not_after}, but the current time is {now}")]
     OutsideItsDates {
-        /// The key that it certifies.
+        /// The ID of the certificate's public key.
         key: KeyId,
-        /// Its first second.
         not_before: Timestamp,
-        /// Its last second.
         not_after: Timestamp,
-        /// The time.
+        /// The time of verification.
         now: Timestamp,
     },
-    /// No URI, or several (X509-SVID section 2: validators must refuse).
-    #[error("the certificate has {count} URI names, exactly one is needed")]
+    /// The certificate does not have exactly one URI SAN, which X509-SVID section 2 requires validators to reject.
+    #[error("the certificate has {count} URI SANs, but exactly one is required")]
     UriCount {
-        /// How many.
         count: usize,
     },
-    /// The URI is none of this CA's identities.
-    #[error("the name in the certificate is refused: {0}")]
+    /// The URI SAN is not an identity in one of this CA's formats.
+    #[error("the SPIFFE ID in the certificate is refused: {0}")]
     Name(#[from] SpiffeError),
 }
 
-/// Not derived: as a source, the error would be printed a second time, as a variant name.
+/// Not derived with `#[from]`, which would make the error a source and print it a second time as a variant name.
 impl From<webpki::Error> for ChainError {
     fn from(error: webpki::Error) -> Self {
         Self::Untrusted(error)
@@ -118,8 +115,8 @@ fn unsuited(facts: &CertificateFacts, reason: &'static str) -> ChainError {
     ChainError::Unsuited { key: facts.public_key.id, reason }
 }
 
-/// Verifies the chain of a workload, agent or server of the mesh; answers its identity, whose trust domain is still to be
-/// compared with the one that the anchors are for.
+/// Verifies the mesh certificate chain of a workload, agent or server, and returns its identity. The caller must still
+/// check that the identity's trust domain is the one that the anchors belong to.
 pub fn verify_chain(
     leaf: &[u8],
     intermediates: &[&[u8]],
@@ -131,7 +128,7 @@ pub fn verify_chain(
     Ok(one_uri(&facts)?.parse()?)
 }
 
-/// Verifies the chain of a server of the server CA; answers who it is.
+/// Verifies a certificate chain issued by the server CA, and returns the server's identity.
 pub fn verify_server_chain(
     leaf: &[u8],
     intermediates: &[&[u8]],
@@ -143,7 +140,7 @@ pub fn verify_server_chain(
     Ok(one_uri(&facts)?.parse()?)
 }
 
-/// Verifies that a leaf, whatever it names, leads to one of the anchors; answers what it says.
+/// Verifies that a leaf chains to one of the anchors, and returns its parsed fields. The leaf's names are not checked.
 pub fn verify_path(
     leaf: &[u8],
     intermediates: &[&[u8]],
@@ -188,13 +185,13 @@ pub(super) fn verify_with_profile(
     let verified = end_entity.verify_for_usage(algorithms, &anchors, &intermediates, time, purpose, None, Some(&check));
     match verified {
         Ok(_) => Ok(facts),
-        // A path was found, but ours is the reason against it.
+        // If webpki found a path that our additional checks rejected, report our error.
         Err(error) => Err(refusal.take().unwrap_or(ChainError::Untrusted(error))),
     }
 }
 
-/// Checks the answer to our own issuer request before it is used: our key, this root's signature, path length 0, its dates,
-/// and the trust domain as its one name.
+/// Checks the certificate returned for our own issuer CSR before it is used. It must have our key, this root's
+/// signature, path length 0, a current validity period, and the trust domain's URI as its only SAN.
 pub fn check_issuer(
     certificate: &[u8],
     own_key: &PublicKey,
@@ -205,28 +202,29 @@ pub fn check_issuer(
     let facts = CertificateFacts::read_signed_by(certificate, &root.public_key)?;
     let usages = facts.key_usages.unwrap_or_default();
     let reason = match &facts {
-        it if it.public_key != *own_key => "it is for another key than the one in our request",
-        // Each CA computes it in a way of its own (RFC 5280 section 4.2.1.2): the state knows issuers by their keys.
+        it if it.public_key != *own_key => "its public key does not match our CSR",
+        // Only require that it is present, because CAs compute it differently (RFC 5280 section 4.2.1.2). The state
+        // identifies issuers by their keys.
         it if it.key_id.is_none() => "it has no subject key identifier",
         it if it.issuer != root.subject => "its issuer is not the subject of the root",
         it if it.authority_key_id.is_none() || it.authority_key_id != root.key_id => {
             "its authority key identifier is not the root's subject key identifier"
         }
-        it if it.has_empty_subject() || it.is_self_issued() => "its subject is empty or its issuer's",
-        it if !it.is_ca || it.path_length != Some(ISSUER_PATH_LENGTH) => "it is no CA with path length 0",
+        it if it.has_empty_subject() || it.is_self_issued() => "its subject is empty or the same as its issuer",
+        it if !it.is_ca || it.path_length != Some(ISSUER_PATH_LENGTH) => "it is not a CA with path length 0",
         _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "its key usage lacks keyCertSign",
-        it if !it.purposes.is_empty() => "it is restricted to purposes",
-        it if it.uris != [format!("spiffe://{trust_domain}")] => "its one URI is not the trust domain",
-        it if !it.dns_names.is_empty() || !it.ip_addresses.is_empty() => "it has names beside its URI",
+        it if !it.purposes.is_empty() => "it is restricted by an extended key usage",
+        it if it.uris != [format!("spiffe://{trust_domain}")] => "it must have exactly one URI SAN, that of the trust domain",
+        it if !it.dns_names.is_empty() || !it.ip_addresses.is_empty() => "it has DNS or IP SANs in addition to its URI",
         it if it.name_constraints.is_some() => "it has name constraints",
-        it if !is_nested(it, root) => "its dates are not within the root's",
+        it if !is_nested(it, root) => "its validity period is not within the root's",
         _ => return expect_valid(&facts, now).map(|()| facts),
     };
     Err(unsuited(&facts, reason))
 }
 
-/// Checks the bridge that a CA outside of the servers has signed before it is published: the next root's name and key, the former root's
-/// signature, path length 1, and dates within both.
+/// Checks a cross-signed certificate from an external CA before it is published. It must have the new root's subject
+/// and key, the old root's signature, path length 1, and a validity period within those of both roots.
 pub fn check_bridge(
     certificate: &[u8],
     old_root: &CertificateFacts,
@@ -236,37 +234,37 @@ pub fn check_bridge(
     let usages = facts.key_usages.unwrap_or_default();
     let reason = match &facts {
         it if it.public_key != new_root.public_key || it.subject != new_root.subject => {
-            "it has not the name and the key of the next root"
+            "its subject or key does not match the next root"
         }
-        it if it.key_id != new_root.key_id => "its subject key identifier is not the next root's",
-        it if it.issuer != old_root.subject => "its issuer is not the subject of the former root",
+        it if it.key_id != new_root.key_id => "its subject key identifier does not match that of the next root",
+        it if it.issuer != old_root.subject => "its issuer is not the subject of the previous root",
         it if it.authority_key_id.is_none() || it.authority_key_id != old_root.key_id => {
-            "its authority key identifier is not the former root's subject key identifier"
+            "its authority key identifier is not the previous root's subject key identifier"
         }
-        it if !it.is_ca || it.path_length != Some(BRIDGE_PATH_LENGTH) => "it is no CA with path length 1",
+        it if !it.is_ca || it.path_length != Some(BRIDGE_PATH_LENGTH) => "it is not a CA with path length 1",
         _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "its key usage lacks keyCertSign",
-        it if !it.purposes.is_empty() => "it is restricted to purposes",
-        it if !is_nested(it, old_root) || !is_nested(it, new_root) => "its dates are not within those of both roots",
+        it if !it.purposes.is_empty() => "it is restricted by an extended key usage",
+        it if !is_nested(it, old_root) || !is_nested(it, new_root) => "its validity period is not within those of both roots",
         _ => return Ok(facts),
     };
     Err(unsuited(&facts, reason))
 }
 
-/// Checks a chain under a self-signed root before it is served: the leaf first, then its issuer under this root, then at most the root's bridge; each
-/// signed by the next, nothing else.
+/// Checks a chain under a self-signed root before it is served. It must consist of the leaf, its issuer under this
+/// root, and optionally the root's cross-signed certificate. Each certificate must be signed by the next one's key.
 pub fn check_served_chain(chain: &[Der], root: &CertificateFacts) -> Result<(), ChainError> {
     expect_at_most("certificates in a served chain", chain.len(), 3)?;
     let read = |der: &Der, key: &PublicKey| CertificateFacts::read_signed_by(der.as_bytes(), key);
     let [leaf, issuer, bridge @ ..] = chain else {
-        return Err(unsuited(root, "a served chain has at least a leaf and its issuer"));
+        return Err(unsuited(root, "a served chain must contain at least a leaf and its issuer"));
     };
     let issuer = read(issuer, &root.public_key)?;
     if issuer.issuer != root.subject || !issuer.is_ca || issuer.path_length != Some(ISSUER_PATH_LENGTH) {
-        return Err(unsuited(&issuer, "the second certificate is no issuer under the root"));
+        return Err(unsuited(&issuer, "the second certificate in the chain is not an issuer under the root"));
     }
     let leaf = read(leaf, &issuer.public_key)?;
     if leaf.is_ca || leaf.issuer != issuer.subject || !is_nested(&leaf, &issuer) {
-        return Err(unsuited(&leaf, "the first certificate is no leaf within its issuer's dates"));
+        return Err(unsuited(&leaf, "the first certificate in the chain is not a leaf of its issuer, or is outside the issuer's validity period"));
     }
     let Some(bridge) = bridge.first() else { return Ok(()) };
     let bridge = CertificateFacts::read(bridge.as_bytes())?;
@@ -276,8 +274,8 @@ pub fn check_served_chain(chain: &[Der], root: &CertificateFacts) -> Result<(), 
         && !bridge.is_self_issued();
     match bridge.not_after >= leaf.not_after {
         true if is_bridge => Ok(()),
-        true => Err(unsuited(&bridge, "the third certificate is no bridge to the root")),
-        false => Err(unsuited(&bridge, "the bridge ends before the leaf")),
+        true => Err(unsuited(&bridge, "the third certificate in the chain is not a cross-signed certificate for the root")),
+        false => Err(unsuited(&bridge, "the cross-signed certificate expires before the leaf")),
     }
 }
 
@@ -292,23 +290,24 @@ pub(super) fn one_uri(facts: &CertificateFacts) -> Result<&str, ChainError> {
     }
 }
 
-/// X509-SVID section 5.1: a leaf signs handshakes and nothing else.
+/// Checks that a leaf can sign only TLS handshakes (X509-SVID section 5.1).
 fn check_leaf(facts: &CertificateFacts, usage: Usage, profile: Profile) -> Result<(), ChainError> {
     let usages = facts.key_usages.unwrap_or_default();
     let signs_others = usages.contains(KeyUsages::CERTIFICATE_SIGN) || usages.contains(KeyUsages::REVOCATION_LIST_SIGN);
     if facts.is_ca || signs_others {
-        Err(unsuited(facts, "it may sign other certificates, so that it is no leaf"))
+        Err(unsuited(facts, "it can sign other certificates, so it is not a leaf"))
     } else if !usages.contains(KeyUsages::DIGITAL_SIGNATURE) {
         Err(unsuited(facts, "its key usage lacks digitalSignature"))
     } else if !facts.purposes.contains(&usage.purpose()) && (profile == Profile::Own || !facts.purposes.is_empty()) {
-        Err(unsuited(facts, "its extended key usage lacks this side of the handshake"))
+        Err(unsuited(facts, "its extended key usage does not allow this TLS role (clientAuth or serverAuth)"))
     } else {
         Ok(())
     }
 }
 
-/// What webpki leaves out: the anchor's dates and path length, and the leaf within its issuer's dates. Of several anchors with
-/// one name and key (a root that was made again with other dates), one that allows the path is enough.
+/// Runs the checks that webpki omits: the anchor's validity period and path length, and that the leaf's validity is
+/// within its issuer's. Several anchors can share a name and key if a root was reissued with other dates. It is enough
+/// that one of them allows the path.
 fn check_path(
     leaf: &CertificateFacts,
     path: &VerifiedPath<'_>,
@@ -336,7 +335,7 @@ fn check_cas(
     profile: Profile,
 ) -> Result<(), ChainError> {
     if profile == Profile::Own && !is_nested(leaf, cas[0]) {
-        return Err(unsuited(leaf, "its dates are not within its issuer's"));
+        return Err(unsuited(leaf, "its validity period is not within its issuer's"));
     }
     let mut followers = 0_usize;
     for ca in cas {
@@ -347,14 +346,14 @@ fn check_cas(
         if ca.path_length.is_some_and(|length| usize::from(length) < followers) {
             return Err(unsuited(ca, "more CA certificates follow it than its path length allows"));
         }
-        // RFC 5280 section 6.1.4 (l): self-issued certificates do not count.
+        // Self-issued certificates do not count toward the path length (RFC 5280 section 6.1.4 (l)).
         followers += usize::from(!ca.is_self_issued());
     }
     Ok(())
 }
 
 fn is_anchor_of(root: &CertificateFacts, path: &VerifiedPath<'_>) -> bool {
-    // webpki keeps name and key without their outer SEQUENCE.
+    // webpki stores the name and the key without their outer SEQUENCE.
     let is_same = |whole: &Der, inside: &[u8]| {
         Reader::single(whole.as_bytes(), tag::SEQUENCE, "anchor").is_ok_and(|element| element.content == inside)
     };

@@ -1,6 +1,7 @@
-//! Certificate files in the formats that enterprise CAs export: X.509 and PKCS#7, each as DER, PEM or bare base64.
+//! Parses certificate files in the formats that enterprise CAs export: X.509 and PKCS#7, each as DER, PEM or bare
+//! base64.
 //!
-//! The content of a PEM block decides its format, not the label: AD CS labels PKCS#7 as `CERTIFICATE`.
+//! The content of a PEM block determines its format, not the label, because AD CS labels PKCS#7 as `CERTIFICATE`.
 
 mod pkcs7;
 
@@ -22,26 +23,23 @@ const TRUSTED_CERTIFICATE: &str = "TRUSTED CERTIFICATE";
 /// `openssl pkcs7 -print_certs` prints CRLs next to the certificates.
 const CRL: &str = "X509 CRL";
 
-/// Why a certificate file cannot be read. No variant quotes the content, which may be a private key.
+/// An error while parsing a certificate file. No variant quotes the content, which may be a private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainFileError {
-    /// The input is too large.
     #[error("it has {0} bytes, and the limit is {PEM_BYTES_MAX}; supply only the CA's own chain")]
     TooLarge(usize),
-    /// The input has too many certificates.
     #[error("it has more than {PEM_BLOCKS_MAX} certificates; supply only the CA's own chain")]
     TooMany,
     /// The input has no certificate in a known format.
     #[error("it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER")]
     NoCertificate,
-    /// A PEM block contains something else, such as a private key.
+    /// A PEM block contains something other than certificates, such as a private key.
     #[error(
         "the PEM block on line {line} is a `{label}`, not a certificate; supply only certificates, and never a private key"
     )]
     OtherBlock {
-        /// The line of the block's BEGIN marker, from 1.
+        /// The 1-based line number of the block's BEGIN marker.
         line: usize,
-        /// The block's label.
         label: String,
     },
     /// A PEM block lacks a marker, or has invalid base64.
@@ -88,7 +86,8 @@ const fn check_size(bytes: usize) -> Result<(), ChainFileError> {
 struct Certificates(Vec<Der>);
 
 impl Certificates {
-    /// Searches for markers instead of lines, because `cat` joins files that lack a final newline.
+    /// Reads all PEM blocks. It searches for markers instead of lines, because `cat` puts two markers on one line if a
+    /// file lacks a final newline.
     fn read_blocks(&mut self, text: &str) -> Result<(), ChainFileError> {
         let line_at = |rest: &str| text[..text.len() - rest.len()].matches('\n').count() + 1;
         let mut rest = text;
@@ -124,7 +123,7 @@ impl Certificates {
                 Some(tag::OBJECT_IDENTIFIER) => {
                     pkcs7::certificates(element)?.into_iter().try_for_each(|certificate| self.push(certificate))?;
                 }
-                // Both formats start with a version number.
+                // PKCS#12 archives and private keys both start with a version number.
                 Some(tag::INTEGER) => return Err(ChainFileError::KeyContainer),
                 _ => self.push(element.whole)?,
             }
@@ -133,7 +132,8 @@ impl Certificates {
         Ok(())
     }
 
-    /// Checks only the outer structure. `CertificateFacts` validates the certificates that are used.
+    /// Adds a certificate unless it is a duplicate. Only its outer structure is checked; `CertificateFacts` validates
+    /// the certificates that are used.
     fn push(&mut self, certificate: &[u8]) -> Result<(), ChainFileError> {
         let mut fields = Reader::single(certificate, tag::SEQUENCE, "certificate")?.inside();
         for expected in [tag::SEQUENCE, tag::SEQUENCE, tag::BIT_STRING] {
@@ -156,7 +156,8 @@ fn is_label(text: &str) -> bool {
     text.len() <= pem::LABEL_BYTES_MAX && text.bytes().all(is_allowed)
 }
 
-/// Ignores white space. Padding may occur anywhere, because the input may be several concatenated files.
+/// Decodes base64, ignoring white space. Padding may occur anywhere, because the input may be several concatenated
+/// files.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let compact: String = text.chars().filter(|it| !it.is_whitespace() && *it != '\u{feff}').collect();
     let mut bytes = Vec::new();

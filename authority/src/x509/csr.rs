@@ -1,7 +1,8 @@
-//! Certificate requests (PKCS#10, RFC 2986): an untrusted request becomes a `Verified...` value or a named refusal.
+//! Verifies untrusted certificate signing requests (PKCS#10, RFC 2986). The result is a `Verified...` value or a
+//! specific error.
 //!
-//! Only the key and the one name are taken. A request for anything that is not given is refused, never silently dropped;
-//! the subject alone is not looked at, since X509-SVID gives it no meaning and most tools cannot leave it out.
+//! Only the public key and the SANs are used. A request for anything that the CA does not grant is rejected, not
+//! silently dropped. The subject is ignored, because X509-SVID gives it no meaning and most tools cannot omit it.
 
 use std::collections::BTreeSet;
 
@@ -19,21 +20,21 @@ use crate::{
     spiffe::{Identity, SpiffeError, SpiffeId, TrustDomain},
 };
 
-/// The largest request: a 4096-bit RSA key, its signature and the longest SPIFFE id need less than half of it.
+/// Maximum size of a CSR. A 4096-bit RSA key, its signature and the longest SPIFFE ID need less than half of this.
 pub const CSR_BYTES_MAX: usize = 8 * 1024;
-/// How deep elements may be nested; a conforming request needs 9.
+/// Maximum DER nesting depth in a CSR. A conforming CSR needs 9.
 pub const CSR_DEPTH_MAX: usize = 16;
-/// PEM needs four characters for three bytes, and some for lines and labels.
+/// Maximum size of a PEM-encoded CSR. Base64 needs four characters for three bytes, plus line breaks and labels.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 
 const EXTENSION_REQUEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
 
-/// The limits that hold before anything of a request is read.
+/// The limits that are enforced before a CSR is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CsrLimits {
-    /// The most bytes of DER.
+    /// Maximum size of the DER encoding.
     pub bytes_max: usize,
-    /// The deepest nesting.
+    /// Maximum DER nesting depth.
     pub depth_max: usize,
 }
 
@@ -43,98 +44,90 @@ impl Default for CsrLimits {
     }
 }
 
-/// Why a request is refused.
+/// The reason why a CSR is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
-    /// Too large.
-    #[error("the CSR has {bytes} bytes, at most {bytes_max} are allowed")]
+    #[error("the CSR is {bytes} bytes long, but at most {bytes_max} are allowed")]
     TooLarge {
-        /// Its size.
         bytes: usize,
-        /// The limit.
         bytes_max: usize,
     },
-    /// Not the PEM of one request.
-    #[error("the CSR is not one PEM block: {0}")]
+    /// The input is not a single PEM-encoded CSR.
+    #[error("the CSR is not a single valid PEM block: {0}")]
     Pem(#[from] PemError),
-    /// Not the DER of one request.
+    /// The input is not a single DER-encoded CSR.
     #[error("the CSR cannot be read: {0}")]
     Malformed(#[from] DerError),
-    /// Its key is not accepted.
-    #[error("the key of the CSR is refused: {0}")]
+    /// The public key is not accepted.
+    #[error("the public key in the CSR is refused: {0}")]
     Key(#[from] PublicKeyError),
-    /// Its signature is wrong, so that nothing shows that the sender has the private key.
+    /// The signature is invalid, so there is no proof that the sender holds the private key.
     #[error("the CSR is not signed with its own key: {0}")]
     Signature(#[from] SignatureError),
-    /// A version other than 1.
-    #[error("the CSR is not of version 1 (PKCS#10, RFC 2986)")]
+    /// The CSR's version is not 1.
+    #[error("the CSR's version is not 1 (PKCS#10, RFC 2986)")]
     Version,
-    /// An attribute other than one list of extensions.
-    #[error("the CSR has the attribute {identifier}; only one list of requested extensions is accepted")]
+    /// The CSR has an attribute other than a single extension request.
+    #[error("the CSR has the unsupported attribute {identifier}; only a single extension request is accepted")]
     UnexpectedAttribute {
-        /// Its object identifier.
+        /// The attribute's OID.
         identifier: String,
     },
-    /// An extension that is never given.
-    #[error("the CSR asks for the {} extension {identifier}, which is not given", criticality(*is_critical))]
+    /// The CSR requests an extension that the CA never grants.
+    #[error("the CSR requests the {} extension {identifier}, which is not allowed", criticality(*is_critical))]
     UnknownExtension {
-        /// Its object identifier.
+        /// The extension's OID.
         identifier: String,
-        /// Whether it is critical.
         is_critical: bool,
     },
-    /// No URI, or several (Consul's CVE-2022-40716).
+    /// The CSR does not have exactly one URI SAN (see Consul's CVE-2022-40716).
     #[error("CSR SAN contains an invalid number of URIs: {count}")]
     UriCount {
-        /// How many.
         count: usize,
     },
-    /// A DNS name alone, which only a Linkerd proxy has.
+    /// The CSR has only a DNS name, which is allowed only for Linkerd proxies.
     #[error(
-        "the CSR names `{name}` and lacks a URI: a leaf is for a SPIFFE id of the form spiffe://<trust domain>/ns/default/dc/<datacenter>/svc/<service>, \
-         and DNS names stand beside it"
+        "the CSR requests `{name}` but lacks a URI SAN; add a SPIFFE ID of the form spiffe://<trust domain>/ns/default/dc/<datacenter>/svc/<service>, because DNS names are allowed only in addition to one"
     )]
     UriMissing {
-        /// The DNS name.
         name: DnsName,
     },
-    /// A name beside the one that is given.
-    #[error("the CSR asks for the {name}; {allowed}")]
+    /// The CSR has a SAN that is not allowed.
+    #[error("the CSR requests the {name}, which is not allowed; {allowed}")]
     UnexpectedName {
-        /// The name.
         name: AlternativeName,
-        /// What is allowed.
+        /// A description of the allowed names.
         allowed: &'static str,
     },
-    /// The URI is no SPIFFE id of this CA's forms.
+    /// The URI is not a SPIFFE ID in one of this CA's formats.
     #[error("the name in the CSR is refused: {0}")]
     Spiffe(#[from] SpiffeError),
-    /// The DNS name is none of a Linkerd proxy.
+    /// A DNS name is invalid.
     #[error("the name in the CSR is refused: {0}")]
     Dns(#[from] DnsNameError),
-    /// It asks for a CA certificate.
-    #[error("the CSR asks for a CA certificate")]
+    /// The CSR requests a CA certificate.
+    #[error("the CSR requests a CA certificate, which is not allowed")]
     CaRequested,
-    /// It asks for a path length other than the one that issuers get.
-    #[error("the CSR asks for a path length of {asked}; issuers get 0")]
+    /// The CSR requests a path length other than 0 for an issuer.
+    #[error("the CSR requests a path length of {asked}, but issuers must have path length 0")]
     PathLength {
-        /// What it asks for.
+        /// The requested path length.
         asked: u8,
     },
-    /// It asks for more key usages than are given.
-    #[error("the CSR asks for the key usages `{asked}`; given are `{given}`")]
+    /// The CSR requests key usages that are not allowed.
+    #[error("the CSR requests the key usages `{asked}`, but only `{given}` can be granted")]
     KeyUsages {
-        /// What it asks for.
+        /// The requested key usages.
         asked: KeyUsages,
-        /// What is given.
+        /// The allowed key usages.
         given: KeyUsages,
     },
-    /// It asks for a purpose that is not given.
-    #[error("the CSR asks for the extended key usage {asked}; given are {given}")]
+    /// The CSR requests an extended key usage that is not allowed.
+    #[error("the CSR requests the extended key usage {asked}, which is not allowed (allowed: {given})")]
     Purpose {
-        /// What it asks for.
+        /// The requested extended key usage.
         asked: Purpose,
-        /// What is given.
+        /// The allowed extended key usages.
         given: &'static str,
     },
 }
@@ -143,7 +136,8 @@ const fn criticality(is_critical: bool) -> &'static str {
     if is_critical { "critical" } else { "non-critical" }
 }
 
-/// A request for a leaf whose signature, names and key were checked. Whether the sender may have the names is not.
+/// A leaf CSR whose signature, key and name syntax have been verified. The sender has not yet been authorized for the
+/// names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedCsr {
     public_key: PublicKey,
@@ -152,7 +146,8 @@ pub struct VerifiedCsr {
 }
 
 impl VerifiedCsr {
-    /// Verifies a request in DER: exactly one SPIFFE id as URI, and DNS names beside it; or exactly one DNS name of a Linkerd proxy.
+    /// Verifies a DER-encoded CSR. It must have exactly one SPIFFE ID as a URI SAN, plus optional DNS names, or else
+    /// exactly one DNS name of a Linkerd proxy.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
         let request = Request::read(der, limits)?;
         request.expect_no_more_than(LEAF_KEY_USAGES, true)?;
@@ -162,33 +157,33 @@ impl VerifiedCsr {
         Ok(Self { public_key, identity, dns_names })
     }
 
-    /// Verifies a request in PEM.
+    /// Verifies a PEM-encoded CSR.
     pub fn verify_pem(text: &str, limits: &CsrLimits) -> Result<Self, CsrError> {
         Self::verify(from_pem(text)?.as_bytes(), limits)
     }
 
-    /// The request of a key that this process holds: having the signer is the proof of possession.
+    /// Creates a verified CSR for a key that this process holds. Having the signer is the proof of possession.
     pub fn of_own_key(signer: &dyn Signer, identity: Identity) -> Self {
         Self { public_key: signer.public_key().clone(), identity, dns_names: BTreeSet::new() }
     }
 
-    /// The key that the sender has shown to hold.
+    /// Returns the public key, for which the sender has proven possession.
     pub const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }
 
-    /// The identity that it asks for.
+    /// Returns the requested identity.
     pub const fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The DNS names that it asks for beside a SPIFFE id.
+    /// Returns the DNS names requested in addition to the SPIFFE ID.
     pub const fn dns_names(&self) -> &BTreeSet<DnsName> {
         &self.dns_names
     }
 }
 
-/// A request for an issuer: the key and the trust domain.
+/// A verified CSR for an issuer, with its public key and trust domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedIssuerCsr {
     der: Der,
@@ -197,7 +192,8 @@ pub struct VerifiedIssuerCsr {
 }
 
 impl VerifiedIssuerCsr {
-    /// Verifies a request in DER: its one name is the URI `spiffe://<trust domain>`, and it may ask for a CA of path length 0.
+    /// Verifies a DER-encoded CSR. Its only SAN must be the URI `spiffe://<trust domain>`. It may request a CA with
+    /// path length 0.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
         let request = Request::read(der, limits)?;
         request.expect_no_more_than(CA_KEY_USAGES, false)?;
@@ -211,47 +207,48 @@ impl VerifiedIssuerCsr {
         Ok(Self { der: der.into(), public_key, trust_domain })
     }
 
-    /// The request, for a CA that signs it outside of the servers.
+    /// Returns the encoded CSR, for signing by an external CA.
     pub const fn der(&self) -> &Der {
         &self.der
     }
 
-    /// The key that the sender has shown to hold.
+    /// Returns the public key, for which the sender has proven possession.
     pub const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }
 
-    /// The trust domain that it asks to issue for.
+    /// Returns the trust domain that the issuer is requested for.
     pub const fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
 }
 
-/// A request for a server certificate: the key alone; the names come from the recorded member.
+/// A verified CSR for a server certificate. It supplies only the key; the names come from the server's membership
+/// record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedServerCsr {
     public_key: PublicKey,
 }
 
 impl VerifiedServerCsr {
-    /// Verifies a request in DER, which names nothing.
+    /// Verifies a DER-encoded CSR, which must not have any SANs.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
         let request = Request::read(der, limits)?;
         request.expect_no_more_than(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
         if let Some(name) = request.extensions.names.iter().flatten().next() {
-            let allowed = "a server's names come from its membership";
+            let allowed = "a server's names are taken from its membership record";
             return Err(CsrError::UnexpectedName { name: name.clone(), allowed });
         }
         Ok(Self { public_key: request.verify_signature()? })
     }
 
-    /// The request of a key that this process holds: having the signer is the proof of possession.
+    /// Creates a verified CSR for a key that this process holds. Having the signer is the proof of possession.
     pub fn of_own_key(signer: &dyn Signer) -> Self {
         Self { public_key: signer.public_key().clone() }
     }
 
-    /// The key that the sender has shown to hold.
+    /// Returns the public key, for which the sender has proven possession.
     pub const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }
@@ -276,18 +273,18 @@ fn leaf_names(extensions: &Extensions) -> Result<(Identity, BTreeSet<DnsName>), 
     let (mut others, mut dns_names) = (Vec::new(), BTreeSet::new());
     for name in names {
         match name {
-            // Hosts have no letter case (RFC 4343), and are written here in small letters.
+            // DNS names are case-insensitive (RFC 4343), so normalize them to lowercase.
             AlternativeName::Dns(name) => drop(dns_names.insert(name.to_ascii_lowercase().parse()?)),
             other => others.push(other.clone()),
         }
     }
-    let uri = one_uri(&others, "exactly one URI is given, and DNS names of its service")?;
+    let uri = one_uri(&others, "only a single URI SAN and the DNS names of its service are accepted")?;
     Ok((Identity::Spiffe(uri.parse::<SpiffeId>()?), dns_names))
 }
 
 fn issuer_trust_domain(extensions: &Extensions) -> Result<TrustDomain, CsrError> {
     let names = extensions.names.as_deref().unwrap_or_default();
-    let uri = one_uri(names, "exactly one URI and no other name is given")?;
+    let uri = one_uri(names, "only a single URI SAN is accepted")?;
     let trust_domain = uri.strip_prefix("spiffe://");
     let trust_domain = trust_domain.ok_or_else(|| SpiffeError::BadScheme(Given::new(uri).to_string()))?;
     Ok(trust_domain.parse()?)
@@ -304,7 +301,7 @@ fn one_uri<'a>(names: &'a [AlternativeName], allowed: &'static str) -> Result<&'
     }
 }
 
-/// A request as it was sent, well-formed, with an acceptable key, not yet verified.
+/// A well-formed CSR with an acceptable key, whose signature has not been verified yet.
 struct Request<'a> {
     info: &'a [u8],
     public_key: PublicKey,
@@ -338,7 +335,8 @@ impl<'a> Request<'a> {
         if let Some((identifier, is_critical)) = extensions.others.first().cloned() {
             return Err(CsrError::UnknownExtension { identifier, is_critical });
         }
-        // What tools ask for by themselves for any leaf, as keyEncipherment, is left out; the rights of a CA are not a matter of habit.
+        // Ignore key usages that tools request by default for any leaf, such as keyEncipherment. CA key usages are
+        // never such a default, so reject them.
         let is_habit = |asked: KeyUsages| {
             has_purposes
                 && !asked.contains(KeyUsages::CERTIFICATE_SIGN)
@@ -359,7 +357,8 @@ impl<'a> Request<'a> {
         if other_id || extensions.authority_key_id.is_some() {
             let identifier = if other_id { "2.5.29.14" } else { "2.5.29.35" };
             let is_critical = extensions.critical.iter().any(|critical| critical == identifier);
-            // keytool always names its key in a way of its own; a leaf gets the identifier that the CA computes.
+            // keytool always requests its own subject key identifier. Ignore it for a leaf, which gets the identifier
+            // that the CA computes.
             if is_critical || !has_purposes {
                 return Err(CsrError::UnknownExtension { identifier: identifier.into(), is_critical });
             }
@@ -367,7 +366,7 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    /// Checks the proof of possession; last, because it costs most.
+    /// Verifies the proof of possession. This runs last because it is the most expensive check.
     fn verify_signature(self) -> Result<PublicKey, CsrError> {
         signature::verify(&self.public_key, self.algorithm, self.info, self.signature)?;
         Ok(self.public_key)

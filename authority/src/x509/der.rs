@@ -1,10 +1,11 @@
-//! DER (X.690 sections 8 and 10), written, and read strictly: definite minimal lengths, low tag numbers, nothing left over.
+//! A DER writer and a strict DER reader (X.690 sections 8 and 10). The reader requires definite minimal lengths, low
+//! tag numbers and no trailing bytes.
 //!
-//! The reader does not recurse, so that no input can exhaust the stack, and it accepts one encoding of each value only.
+//! The reader does not recurse, so no input can exhaust the stack. It accepts only one encoding of each value.
 
 use crate::key::Der;
 
-/// Tags that the formats here use.
+/// The ASN.1 tags that this crate uses.
 pub(crate) mod tag {
     pub(crate) const BOOLEAN: u8 = 0x01;
     pub(crate) const INTEGER: u8 = 0x02;
@@ -16,71 +17,67 @@ pub(crate) mod tag {
     pub(crate) const SEQUENCE: u8 = 0x30;
     pub(crate) const SET: u8 = 0x31;
 
-    /// `[number]`, primitive: an implicitly tagged string or number.
+    /// Returns the primitive context-specific tag `[number]`, used for an implicitly tagged string or number.
     pub(crate) const fn context(number: u8) -> u8 {
         0x80 | number
     }
 
-    /// `[number]`, constructed: an explicitly tagged value, or an implicitly tagged sequence.
+    /// Returns the constructed context-specific tag `[number]`, used for an explicitly tagged value or an implicitly
+    /// tagged sequence.
     pub(crate) const fn context_constructed(number: u8) -> u8 {
         0xa0 | number
     }
 }
 
-/// The bit of a tag that says that elements are inside.
+/// The tag bit that marks an element as containing other elements.
 const CONSTRUCTED: u8 = 0x20;
 
-/// Why bytes are not the DER encoding that was expected.
+/// An error while parsing DER.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DerError {
-    /// The bytes end inside an element.
-    #[error("the encoding ends inside an element")]
+    /// The input ends in the middle of an element.
+    #[error("the DER data is truncated: it ends inside an element")]
     Truncated,
-    /// Bytes follow the end.
-    #[error("{bytes} bytes follow the end of {after}")]
+    /// Extra bytes follow the last expected element.
+    #[error("{bytes} unexpected bytes follow the end of {after}")]
     TrailingBytes {
-        /// How many.
         bytes: usize,
-        /// What had ended.
+        /// The structure that the extra bytes follow.
         after: &'static str,
     },
-    /// A tag number above 30, which nothing here uses.
-    #[error("a tag number above 30")]
+    /// A tag number is above 30. No supported format uses such tags.
+    #[error("a tag number above 30 is not supported")]
     LongTag,
-    /// A length that is indefinite, not minimal, or above 4 GiB.
-    #[error("a length that is not in DER's one form")]
+    /// A length is indefinite, not minimally encoded, or above 4 GiB.
+    #[error("an element's length is not in valid DER form")]
     BadLength,
-    /// Elements are nested too deep.
-    #[error("elements are nested deeper than {depth_max}")]
+    #[error("elements are nested more than {depth_max} levels deep")]
     TooDeep {
-        /// The limit.
         depth_max: usize,
     },
-    /// Another element was expected.
+    /// An element has an unexpected tag.
     #[error("{what}: expected an element with tag {expected:#04x}, found {found:#04x}")]
     UnexpectedTag {
-        /// What was read.
+        /// The field being parsed.
         what: &'static str,
-        /// The tag that was expected.
         expected: u8,
-        /// The tag that is there.
         found: u8,
     },
-    /// The element is there, but its content is not allowed.
-    #[error("{what} is not encoded as DER and RFC 5280 ask")]
+    /// An element has the expected tag but invalid content.
+    #[error("{what} does not conform to DER or RFC 5280")]
     BadValue {
-        /// What was read.
+        /// The field being parsed.
         what: &'static str,
     },
-    /// An element that may be there once is there twice.
-    #[error("{what} is there twice")]
+    /// An element that must be unique appears twice.
+    #[error("{what} appears twice")]
     Duplicate {
-        /// What was read.
+        /// The duplicated element.
         what: String,
     },
 }
 
-/// One element: tag, content, and the whole encoding.
+/// A DER element: its tag, its content and its complete encoding.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Element<'a> {
     pub(crate) tag: u8,
@@ -89,12 +86,12 @@ pub(crate) struct Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// Reads the elements inside.
+    /// Returns a reader over the nested elements.
     pub(crate) fn inside(self) -> Reader<'a> {
         Reader::new(self.content)
     }
 
-    /// The octets of a BIT STRING whose length is a multiple of eight.
+    /// Returns the octets of a BIT STRING whose length is a multiple of eight bits.
     pub(crate) fn bit_octets(self, what: &'static str) -> Result<&'a [u8], DerError> {
         match self.content.split_first() {
             Some((0, octets)) => Ok(octets),
@@ -102,7 +99,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The octets of an INTEGER that is not negative, without the leading zero.
+    /// Returns the octets of a non-negative INTEGER, without the leading zero.
     pub(crate) fn unsigned(self, what: &'static str) -> Result<&'a [u8], DerError> {
         match self.content {
             [] => Err(DerError::BadValue { what }),
@@ -114,7 +111,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// A BOOLEAN.
+    /// Decodes a BOOLEAN.
     pub(crate) fn boolean(self, what: &'static str) -> Result<bool, DerError> {
         match self.content {
             [0] => Ok(false),
@@ -123,14 +120,14 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The text of an IA5String, which is ASCII.
+    /// Decodes an IA5String, which must be ASCII.
     pub(crate) fn ascii(self, what: &'static str) -> Result<&'a str, DerError> {
         let text = std::str::from_utf8(self.content).map_err(|_| DerError::BadValue { what })?;
         if text.is_ascii() { Ok(text) } else { Err(DerError::BadValue { what }) }
     }
 }
 
-/// Reads one element after the other.
+/// A reader over consecutive DER elements.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -141,7 +138,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// Reads bytes that are one element and nothing else.
+    /// Parses input that must consist of exactly one element with this tag.
     pub(crate) fn single(bytes: &'a [u8], tag: u8, what: &'static str) -> Result<Element<'a>, DerError> {
         let mut reader = Self::new(bytes);
         let element = reader.expect(tag, what)?;
@@ -153,7 +150,7 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// The next element, whatever it is.
+    /// Reads the next element, with any tag.
     pub(crate) fn any(&mut self) -> Result<Element<'a>, DerError> {
         let whole = self.rest;
         let (&tag, after_tag) = whole.split_first().ok_or(DerError::Truncated)?;
@@ -166,7 +163,7 @@ impl<'a> Reader<'a> {
         Ok(Element { tag, content, whole: &whole[..whole.len() - rest.len()] })
     }
 
-    /// The next element, which must have this tag.
+    /// Reads the next element, which must have this tag.
     pub(crate) fn expect(&mut self, expected: u8, what: &'static str) -> Result<Element<'a>, DerError> {
         let element = self.any()?;
         if element.tag != expected {
@@ -175,12 +172,12 @@ impl<'a> Reader<'a> {
         Ok(element)
     }
 
-    /// The next element if it has this tag.
+    /// Reads the next element if it has this tag.
     pub(crate) fn optional(&mut self, tag: u8) -> Result<Option<Element<'a>>, DerError> {
         if self.rest.first() == Some(&tag) { self.any().map(Some) } else { Ok(None) }
     }
 
-    /// Nothing may be left.
+    /// Checks that no input remains.
     pub(crate) const fn finish(&self, after: &'static str) -> Result<(), DerError> {
         if self.rest.is_empty() {
             return Ok(());
@@ -204,7 +201,7 @@ fn read_length(bytes: &[u8]) -> Result<(usize, &[u8]), DerError> {
     if is_minimal { Ok((length, rest)) } else { Err(DerError::BadLength) }
 }
 
-/// What stands one after the other, such as the certificates of a chain in SPIFFE's Workload API.
+/// Splits concatenated DER elements, such as a certificate chain in the SPIFFE Workload API.
 pub fn split(joined: &[u8]) -> Result<Vec<Der>, DerError> {
     let (mut reader, mut found) = (Reader::new(joined), Vec::new());
     while !reader.is_empty() {
@@ -213,7 +210,7 @@ pub fn split(joined: &[u8]) -> Result<Vec<Der>, DerError> {
     Ok(found)
 }
 
-/// One element around these parts.
+/// Encodes one element whose content is the concatenation of `parts`.
 pub fn write(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let octets = length.to_be_bytes();
@@ -233,7 +230,8 @@ pub fn write(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     whole
 }
 
-/// Checks that the bytes are exactly one well-formed element, nested at most `depth_max` deep, before anything reads them.
+/// Checks that the input is exactly one well-formed element, nested at most `depth_max` levels deep. Call this before
+/// parsing the input.
 pub(crate) fn check_nesting(bytes: &[u8], depth_max: usize, what: &'static str) -> Result<(), DerError> {
     let mut open: Vec<Reader<'_>> = vec![Reader::new(bytes)];
     while let Some(reader) = open.last_mut() {
@@ -255,7 +253,7 @@ pub(crate) fn check_nesting(bytes: &[u8], depth_max: usize, what: &'static str) 
     if bytes.is_empty() { Err(DerError::Truncated) } else { Ok(()) }
 }
 
-/// The numbers of an OBJECT IDENTIFIER's content; `None` if it is malformed or a number exceeds 64 bits.
+/// Decodes the arcs of an OBJECT IDENTIFIER's content. Returns `None` if it is malformed or an arc exceeds 64 bits.
 pub(crate) fn oid_numbers(content: &[u8]) -> Option<Vec<u64>> {
     let mut numbers = Vec::new();
     let mut number = 0_u64;
@@ -278,7 +276,7 @@ pub(crate) fn oid_numbers(content: &[u8]) -> Option<Vec<u64>> {
     (!is_open && !numbers.is_empty()).then_some(numbers)
 }
 
-/// An OBJECT IDENTIFIER's content in dotted form, for messages.
+/// Formats an OBJECT IDENTIFIER's content in dotted notation for messages.
 pub(crate) fn oid_text(content: &[u8]) -> String {
     match oid_numbers(content) {
         Some(numbers) => numbers.iter().map(u64::to_string).collect::<Vec<_>>().join("."),

@@ -1,6 +1,8 @@
-//! DNS name constraints (RFC 5280 section 4.2.1.10). A leaf with one DNS name outside them fails verification entirely.
+//! Checks DNS names against the name constraints of a CA chain (RFC 5280 section 4.2.1.10). A single DNS name outside
+//! the constraints makes the whole leaf fail verification.
 //!
-//! Mesh leaves contain no IP or e-mail addresses, and an import rejects constraints on URIs and subjects.
+//! Other constraint types need no check: mesh leaves contain no IP or email addresses, and a root with constraints on
+//! URIs or subjects is rejected on import.
 
 use super::{
     extension::{ConstrainedName, NameConstraints},
@@ -9,7 +11,7 @@ use super::{
 };
 use crate::{key::Der, redacted::Given, root::NewRoot};
 
-/// How many permitted subtrees an error lists.
+/// Maximum number of permitted subtrees that an error message lists.
 const SUBTREES_SHOWN_MAX: usize = 8;
 
 /// A DNS name that the name constraints of a CA do not allow.
@@ -34,12 +36,12 @@ struct Subtrees {
 }
 
 impl DnsConstraints {
-    /// The constraints of a root and of the CAs above it.
+    /// Collects the constraints of a root and its parent CAs.
     pub fn of_root(root: &NewRoot) -> Result<Self, CertificateError> {
         Self::of_chain(&root.certificate, &root.chain)
     }
 
-    /// The constraints of a CA certificate and of the CAs above it.
+    /// Collects the constraints of a CA certificate and its parent CAs.
     pub fn of_chain(certificate: &Der, chain: &[Der]) -> Result<Self, CertificateError> {
         let mut all = Vec::new();
         for der in std::iter::once(certificate).chain(chain) {
@@ -48,7 +50,8 @@ impl DnsConstraints {
         Ok(Self(all))
     }
 
-    /// Checks a lower-case name without wildcards, which is the only form that carrack issues.
+    /// Checks a DNS name against all constraints. The name must be lowercase and without wildcards, which is the only
+    /// form that carrack issues.
     pub fn check(&self, name: &str) -> Result<(), NameViolation> {
         self.0.iter().try_for_each(|subtrees| match subtrees.broken_rule(name) {
             Some(rule) => Err(NameViolation { name: name.into(), ca: subtrees.ca.clone(), rule }),
@@ -57,7 +60,7 @@ impl DnsConstraints {
     }
 }
 
-/// Whether a CA certificate constrains DNS names.
+/// Returns whether a CA certificate has DNS name constraints.
 pub(super) fn constrains_dns(facts: &CertificateFacts) -> bool {
     Subtrees::of(facts).is_some()
 }
@@ -106,7 +109,8 @@ fn is_well_formed(base: &str) -> bool {
     base.is_empty() || base.strip_prefix('.').unwrap_or(base).split('.').all(is_label)
 }
 
-/// An empty base matches every name. A base with a leading dot matches only subdomains, as in OpenSSL, Go and rustls-webpki.
+/// Returns whether `name` is in the subtree `base`. An empty base matches every name. A base with a leading dot matches
+/// only subdomains, as in OpenSSL, Go and rustls-webpki.
 fn is_within(name: &str, base: &str) -> bool {
     let Some(prefix) = name.strip_suffix(base) else { return false };
     base.is_empty() || base.starts_with('.') || prefix.is_empty() || prefix.ends_with('.')

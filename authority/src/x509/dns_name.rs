@@ -1,4 +1,5 @@
-//! DNS names in certificates: lower-case letters, digits and hyphens. No wildcard, no trailing dot, no internationalised label.
+//! Validates DNS names for certificates. Labels may contain lowercase letters, digits and hyphens. Wildcards, trailing
+//! dots and internationalized labels are rejected.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -6,58 +7,56 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::redacted::Given;
 
-/// The longest DNS name (RFC 1035 section 2.3.4, without the final dot).
+/// Maximum length of a DNS name, without the final dot (RFC 1035 section 2.3.4).
 pub const DNS_NAME_BYTES_MAX: usize = 253;
-/// The longest label of one (RFC 1035 section 2.3.4).
+/// Maximum length of a DNS label (RFC 1035 section 2.3.4).
 pub const DNS_LABEL_BYTES_MAX: usize = 63;
-/// What stands between the account and the control plane in the names of Linkerd's proxies.
+/// The separator between the service account and the control plane in a Linkerd proxy's identity.
 const LINKERD_INFIX: &str = ".serviceaccount.identity.";
-/// The account of Linkerd's identity service: its proxies expect this name of whoever gives them their certificates.
+/// The service account of Linkerd's identity service. Linkerd proxies expect the server that issues their certificates
+/// to have this name.
 pub const LINKERD_SERVICE: &str = "linkerd-identity";
 
-/// Why text is no DNS name for a certificate.
+/// The reason why a string is not a valid DNS name for a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DnsNameError {
-    /// No text at all.
     #[error("the DNS name is empty")]
     Empty,
-    /// Too long.
-    #[error("the DNS name has {bytes} bytes, at most {DNS_NAME_BYTES_MAX} are allowed")]
+    #[error("the DNS name is {bytes} bytes long, but at most {DNS_NAME_BYTES_MAX} are allowed")]
     TooLong {
-        /// Its length.
         bytes: usize,
     },
-    /// A wildcard.
-    #[error("the DNS name `{0}` has a wildcard; wildcards are never issued")]
+    #[error("the DNS name `{0}` contains a wildcard; wildcards are never issued")]
     Wildcard(String),
-    /// A label that is empty, too long, or begins or ends with a hyphen; a trailing dot makes an empty label.
+    /// A label is empty, is too long, has an invalid character, or starts or ends with a hyphen. A trailing dot creates
+    /// an empty label.
     #[error(
-        "the DNS name `{name}` has the label `{label}`; labels have 1 to {DNS_LABEL_BYTES_MAX} of a-z 0-9 -, no hyphen at an end"
+        "the DNS name `{name}` has the invalid label `{label}`; a label must have 1 to {DNS_LABEL_BYTES_MAX} characters from a-z, 0-9 and -, and must not start or end with a hyphen"
     )]
     BadLabel {
-        /// The name, escaped.
+        /// The DNS name, escaped for display.
         name: String,
-        /// The label, escaped.
+        /// The label, escaped for display.
         label: String,
     },
-    /// An internationalised label, which may look like another.
-    #[error("the DNS name `{0}` has an internationalised label (xn--), which may look like another name")]
+    /// The name has an internationalized label, which could be a lookalike of another name.
+    #[error("the DNS name `{0}` has an internationalized label (xn--), which is not allowed because it can look like another name")]
     Internationalised(String),
-    /// The last label is a number, so that the name may be read as an IP address.
+    /// The last label is numeric, so the name could be mistaken for an IP address.
     #[error("the DNS name `{0}` ends in a number and may be read as an IP address")]
     LooksLikeAddress(String),
-    /// Not the name of a Linkerd proxy.
+    /// The name is not a Linkerd proxy identity.
     #[error(
-        "the DNS name `{0}` is not `<account>.<namespace>.serviceaccount.identity.<control namespace>.<trust domain>`"
+        "the DNS name `{0}` is not a Linkerd identity of the form `<account>.<namespace>.serviceaccount.identity.<control namespace>.<trust domain>`"
     )]
     NotLinkerd(String),
 }
 
-/// A DNS name as this CA issues it.
+/// A validated DNS name that this CA can put in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct DnsName(Arc<str>);
 
-/// Bytes become a name only through its grammar, so that no stored or forwarded value escapes it.
+/// Validates on deserialization, so that stored or forwarded values cannot bypass the syntax check.
 impl<'de> Deserialize<'de> for DnsName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Arc::<str>::deserialize(deserializer)?.parse().map_err(de::Error::custom)
@@ -65,7 +64,7 @@ impl<'de> Deserialize<'de> for DnsName {
 }
 
 impl DnsName {
-    /// The name of the Linkerd proxies of a service account.
+    /// Returns the Linkerd proxy identity of a service account.
     pub fn of_linkerd(
         account: &str,
         namespace: &str,
@@ -75,12 +74,11 @@ impl DnsName {
         format!("{account}.{namespace}{LINKERD_INFIX}{control_namespace}.{trust_domain}").parse()
     }
 
-    /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Checks that the name is one of a Linkerd proxy, and gives its text.
+    /// Checks that the name is a Linkerd proxy identity, and returns it as a string.
     pub fn into_linkerd(self) -> Result<Arc<str>, DnsNameError> {
         let is_linkerd = self.0.split_once(LINKERD_INFIX).is_some_and(|(account, control)| {
             account.contains('.') && control.contains('.') && !control.contains(LINKERD_INFIX)
@@ -137,7 +135,7 @@ fn is_label(label: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// CVE-2022-25243 (Vault): a wildcard was certified.
+    /// Regression test for Vault's CVE-2022-25243, in which wildcard certificates were issued.
     #[test]
     fn a_wildcard_a_trailing_dot_an_idn_and_an_empty_label_are_refused() {
         let bad = [

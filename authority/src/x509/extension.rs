@@ -1,4 +1,5 @@
-//! The extensions that requests and certificates here may have (RFC 5280 section 4.2), each at most once, read strictly.
+//! Strictly parses the X.509 extensions in CSRs and certificates (RFC 5280 section 4.2). Each extension may appear at
+//! most once.
 
 use std::{
     fmt,
@@ -20,19 +21,19 @@ const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 
-/// Name constraints in dotted form.
+/// The OID of the name constraints extension, in dotted notation.
 pub(crate) const NAME_CONSTRAINTS_TEXT: &str = "2.5.29.30";
 
-/// The uses of a key (RFC 5280 section 4.2.1.3), as a set.
+/// A set of key usages (RFC 5280 section 4.2.1.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyUsages(u16);
 
 impl KeyUsages {
-    /// Signatures other than on certificates and revocation lists.
+    /// `digitalSignature`: the key can sign data other than certificates and CRLs.
     pub const DIGITAL_SIGNATURE: Self = Self(1 << 0);
-    /// Signatures on certificates.
+    /// `keyCertSign`: the key can sign certificates.
     pub const CERTIFICATE_SIGN: Self = Self(1 << 5);
-    /// Signatures on revocation lists.
+    /// `cRLSign`: the key can sign CRLs.
     pub const REVOCATION_LIST_SIGN: Self = Self(1 << 6);
     const NAMES: [&str; 9] = [
         "digitalSignature",
@@ -46,12 +47,12 @@ impl KeyUsages {
         "decipherOnly",
     ];
 
-    /// Both sets together.
+    /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether every use of `other` is in this set.
+    /// Returns whether every usage in `other` is also in this set.
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
@@ -64,14 +65,12 @@ impl fmt::Display for KeyUsages {
     }
 }
 
-/// A purpose of a certificate (RFC 5280 section 4.2.1.12).
+/// An extended key usage (RFC 5280 section 4.2.1.12).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Purpose {
-    /// TLS server.
     ServerAuth,
-    /// TLS client.
     ClientAuth,
-    /// Another one, by its object identifier.
+    /// Any other extended key usage, identified by its OID.
     Other(String),
 }
 
@@ -85,18 +84,14 @@ impl fmt::Display for Purpose {
     }
 }
 
-/// A subject alternative name. Texts are ASCII and otherwise unchecked.
+/// A subject alternative name (SAN). Strings are ASCII but otherwise not validated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AlternativeName {
-    /// A URI.
     Uri(String),
-    /// A DNS name.
     Dns(String),
-    /// An IP address.
     Ip(IpAddr),
-    /// An e-mail address.
     Email(String),
-    /// Another kind, by its tag in `GeneralName`.
+    /// Any other SAN type, identified by its tag in `GeneralName`.
     Other(u8),
 }
 
@@ -107,17 +102,17 @@ impl fmt::Display for AlternativeName {
             Self::Dns(text) => write!(f, "DNS name `{}`", Given::new(text)),
             Self::Ip(address) => write!(f, "IP address {address}"),
             Self::Email(text) => write!(f, "e-mail address `{}`", Given::new(text)),
-            Self::Other(number) => write!(f, "name of kind {number}"),
+            Self::Other(number) => write!(f, "name of GeneralName type {number}"),
         }
     }
 }
 
-/// The names to which a CA is held (RFC 5280 section 4.2.1.10), by their tags in `GeneralName` and their texts.
+/// The name constraints of a CA (RFC 5280 section 4.2.1.10).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameConstraints {
-    /// Below these only, of each kind that is named.
+    /// The permitted subtrees. A name must be within one of them if any has the name's type.
     pub permitted: Vec<ConstrainedName>,
-    /// Below none of these.
+    /// The excluded subtrees. A name must not be within any of them.
     pub excluded: Vec<ConstrainedName>,
 }
 
@@ -136,16 +131,16 @@ impl NameConstraints {
     }
 }
 
-/// One base of a name constraint.
+/// The base name of a subtree in a name constraint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConstrainedName {
-    /// A host of URIs, or with a dot before it all hosts below it.
+    /// A URI host. With a leading dot, it matches all subdomains instead.
     Uri(String),
-    /// The beginning of a subject.
+    /// A subject name prefix (`directoryName`).
     Directory,
-    /// A DNS name, with all below it.
+    /// A DNS name and all of its subdomains.
     Dns(String),
-    /// Another kind, by its tag in `GeneralName`.
+    /// Any other name type, identified by its tag in `GeneralName`.
     Other(u8),
 }
 
@@ -155,19 +150,19 @@ impl fmt::Display for ConstrainedName {
             Self::Uri(host) => write!(f, "the URI host `{}`", Given::new(host)),
             Self::Directory => f.write_str("subjects (directoryName)"),
             Self::Dns(name) => write!(f, "the DNS name `{}`", Given::new(name)),
-            Self::Other(number) => write!(f, "names of kind {number}"),
+            Self::Other(number) => write!(f, "names of GeneralName type {number}"),
         }
     }
 }
 
-/// Whether a certificate is a CA, and how many CAs may follow it (RFC 5280 section 4.2.1.9).
+/// The basic constraints extension: whether the certificate is a CA, and its path length (RFC 5280 section 4.2.1.9).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BasicConstraints {
     pub(crate) is_ca: bool,
     pub(crate) path_length: Option<u8>,
 }
 
-/// The extensions of one request or certificate.
+/// The extensions of one CSR or certificate.
 #[derive(Debug, Default)]
 pub(crate) struct Extensions {
     pub(crate) names: Option<Vec<AlternativeName>>,
@@ -176,11 +171,11 @@ pub(crate) struct Extensions {
     pub(crate) purposes: Option<Vec<Purpose>>,
     pub(crate) key_id: Option<Vec<u8>>,
     pub(crate) authority_key_id: Option<Vec<u8>>,
-    /// The encoding of name constraints: only a CA may have some, and a request with some is refused unread.
+    /// The encoded name constraints. Only a CA may have them, and a CSR that has them is rejected without parsing them.
     pub(crate) name_constraints: Option<Vec<u8>>,
-    /// The others, by object identifier, and whether they are critical; name constraints are among them.
+    /// The OID and criticality of all remaining extensions, including name constraints.
     pub(crate) others: Vec<(String, bool)>,
-    /// The object identifiers of the critical ones.
+    /// The OIDs of the critical extensions.
     pub(crate) critical: Vec<String>,
 }
 
@@ -197,7 +192,7 @@ impl Extensions {
             let value = fields.expect(tag::OCTET_STRING, "extension")?.content;
             fields.finish("extension")?;
             if critical == Some(false) {
-                return Err(DerError::BadValue { what: "critical FALSE, which DER leaves out," });
+                return Err(DerError::BadValue { what: "an explicit critical FALSE, which DER requires to be omitted," });
             }
             if seen.contains(&identifier) {
                 return Err(DerError::Duplicate { what: format!("extension {}", oid_text(identifier)) });
@@ -241,7 +236,7 @@ fn read_key_usages(value: &[u8]) -> Result<KeyUsages, DerError> {
         [low, high] => u16::from(low.reverse_bits()) | u16::from(high.reverse_bits()) << 8,
         _ => return Err(DerError::BadValue { what }),
     };
-    // A named bit list has no zero bits at its end (X.690 section 11.2.2).
+    // A named bit list must not have trailing zero bits (X.690 section 11.2.2).
     let last = octets[octets.len() - 1];
     let is_minimal = last.trailing_zeros() == u32::from(*unused);
     if is_minimal && bits >> KeyUsages::NAMES.len() == 0 {
@@ -291,7 +286,7 @@ fn read_basic_constraints(value: &[u8]) -> Result<BasicConstraints, DerError> {
         Some(_) => return Err(DerError::BadValue { what }),
     };
     reader.finish(what)?;
-    // DER leaves the default FALSE out, and a path length belongs to a CA.
+    // DER requires the default value FALSE to be omitted, and only a CA can have a path length.
     if is_ca == Some(false) || (is_ca.is_none() && path_length.is_some()) {
         return Err(DerError::BadValue { what });
     }
@@ -314,7 +309,8 @@ fn read_purposes(value: &[u8]) -> Result<Vec<Purpose>, DerError> {
 
 fn read_authority_key_id(value: &[u8]) -> Result<Option<Vec<u8>>, DerError> {
     let mut reader = Reader::single(value, tag::SEQUENCE, "authority key identifier")?.inside();
-    // Issuer and serial number may follow in certificates of others; path building here goes by the key identifier.
+    // Certificates from other CAs may also include the issuer and serial number. They are ignored, because path
+    // building uses only the key identifier.
     Ok(reader.optional(tag::context(0))?.map(|element| element.content.to_vec()))
 }
 
@@ -328,7 +324,8 @@ fn read_subtrees(subtrees: Element<'_>) -> Result<Vec<ConstrainedName>, DerError
     while !reader.is_empty() {
         let mut subtree = reader.expect(tag::SEQUENCE, what)?.inside();
         let base = subtree.any()?;
-        // Minimum and maximum are not used (RFC 5280), and a minimum of zero is left out in DER.
+        // RFC 5280 does not use `minimum` and `maximum`, and DER omits a minimum of zero, so nothing may follow the
+        // base.
         subtree.finish(what)?;
         names.push(match base.tag {
             URI => ConstrainedName::Uri(base.ascii(what)?.to_owned()),

@@ -1,4 +1,5 @@
-//! What a certificate says, read strictly: the facts that proposers put into commands, so that apply never parses.
+//! Strictly parses a certificate into its fields. Proposers put these fields into commands, so that `State::apply`
+//! never has to parse certificates.
 
 use std::net::IpAddr;
 
@@ -17,158 +18,150 @@ use crate::{
     time::Timestamp,
 };
 
-/// The largest certificate that is read: one with a 4096-bit RSA key and many names needs less than half.
+/// Maximum size of a certificate. One with a 4096-bit RSA key and many names needs less than half of this.
 pub const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
-/// How deep elements may be nested in one.
+/// Maximum DER nesting depth in a certificate.
 pub const CERTIFICATE_DEPTH_MAX: usize = 16;
-/// The longest key identifier that is read: a SHA-512.
+/// Maximum length of a key identifier: the size of a SHA-512 digest.
 pub const KEY_IDENTIFIER_BYTES_MAX: usize = 64;
-/// Version 3 is written as 2.
+/// X.509 version 3 is encoded as the integer 2.
 const VERSION_3: &[u8] = &[2];
 
-/// Why a certificate is not read.
+/// An error while parsing or verifying a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// Too large.
-    #[error("the certificate has {bytes} bytes, at most {CERTIFICATE_BYTES_MAX} are allowed")]
+    #[error("the certificate is {bytes} bytes long, but at most {CERTIFICATE_BYTES_MAX} are allowed")]
     TooLarge {
-        /// Its size.
         bytes: usize,
     },
-    /// Not the DER of one certificate.
+    /// The input is not a single DER-encoded certificate.
     #[error("the certificate cannot be read: {0}")]
     Malformed(#[from] DerError),
-    /// Its key is not accepted.
-    #[error("the key of the certificate is refused: {0}")]
+    /// The public key is not accepted.
+    #[error("the certificate's public key is refused: {0}")]
     Key(#[from] PublicKeyError),
-    /// Not an X.509 version 3 certificate with extensions.
-    #[error("the certificate is not of version 3 with extensions")]
+    /// The certificate is not X.509 version 3, or has no extensions.
+    #[error("the certificate is not an X.509 version 3 certificate with extensions")]
     Version,
-    /// A serial number that is negative or longer than 20 octets. Zero is read, as RFC 5280 advises: old CAs have given it to their roots.
+    /// The serial number is negative or longer than 20 octets. Zero is accepted, as RFC 5280 advises, because old CAs
+    /// have used it for their roots.
     #[error("the serial number of the certificate is negative or longer than 20 octets (RFC 5280 section 4.1.2.2)")]
     Serial,
-    /// A date that is not in RFC 5280's form, or before 1970.
-    #[error("the {which} date of the certificate is not one of RFC 5280 section 4.1.2.5, from 1970 on")]
+    /// A validity date is not in RFC 5280 format, or is before 1970.
+    #[error("the certificate's {which} valid date is before 1970 or is not encoded as RFC 5280 section 4.1.2.5 requires")]
     Date {
-        /// `first` or `last`.
+        /// `first` for notBefore, or `last` for notAfter.
         which: &'static str,
     },
-    /// The dates are the wrong way around.
-    #[error("the certificate ends at {not_after}, before it begins at {not_before}")]
+    /// notAfter is earlier than notBefore.
+    #[error("the certificate expires at {not_after}, before it becomes valid at {not_before}")]
     EndsBeforeItBegins {
-        /// Its first second.
         not_before: Timestamp,
-        /// Its last second.
         not_after: Timestamp,
     },
-    /// A critical extension that is not understood must be refused (RFC 5280 section 4.2).
-    #[error("the certificate has the critical extension {identifier}, which is not understood")]
+    /// The certificate has an unrecognized critical extension, which RFC 5280 section 4.2 requires to be rejected.
+    #[error("the certificate has the unsupported critical extension {identifier}")]
     UnknownCriticalExtension {
-        /// Its object identifier.
+        /// The extension's OID.
         identifier: String,
     },
-    /// A name of a kind that nothing here issues.
-    #[error("the certificate has a {name}")]
+    /// The certificate has a SAN type that carrack never issues.
+    #[error("the certificate has an unsupported subject alternative name: {name}")]
     UnexpectedName {
-        /// The name.
         name: AlternativeName,
     },
-    /// A key identifier that is empty, or longer than any hash.
+    /// A key identifier is empty or longer than any hash.
     #[error(
-        "a key identifier of the certificate has {bytes} octets; from 1 to {KEY_IDENTIFIER_BYTES_MAX} are accepted"
+        "a key identifier in the certificate is {bytes} octets long, but only 1 to {KEY_IDENTIFIER_BYTES_MAX} are accepted"
     )]
     KeyIdLength {
-        /// Its length.
         bytes: usize,
     },
-    /// Another key signed it.
+    /// The signature does not verify with the expected key.
     #[error("the certificate was not signed by the expected key: {0}")]
     Signature(#[from] SignatureError),
-    /// The algorithm inside and outside of the signed part differ.
-    #[error("the certificate names one signature algorithm inside and another outside of what is signed")]
+    /// The signature algorithm in the TBSCertificate differs from the outer one.
+    #[error("the certificate's inner (TBSCertificate) and outer signature algorithms differ")]
     AlgorithmMismatch,
 }
 
-/// What a certificate says.
+/// The parsed fields of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateFacts {
-    /// Its serial number.
     pub serial: Serial,
-    /// The subject's name, in DER.
+    /// The DER-encoded subject name.
     pub subject: Der,
-    /// The issuer's name, in DER.
+    /// The DER-encoded issuer name.
     pub issuer: Der,
-    /// The key that it certifies.
     pub public_key: PublicKey,
-    /// The name of its key, by its subject key identifier.
+    /// The key ID derived from the subject key identifier.
     pub key_id: Option<KeyId>,
-    /// That identifier as it stands there: what is signed with this key repeats it. Empty: there is none.
+    /// The raw subject key identifier, or empty if there is none. Certificates signed by this key repeat it as their
+    /// authority key identifier.
     pub key_identifier: Vec<u8>,
-    /// The subject key identifier of its issuer.
+    /// The key ID derived from the authority key identifier.
     pub authority_key_id: Option<KeyId>,
-    /// Its first second.
+    /// The first second of the validity period.
     pub not_before: Timestamp,
-    /// Its last second.
+    /// The last second of the validity period.
     pub not_after: Timestamp,
-    /// Whether it is a CA.
     pub is_ca: bool,
-    /// How many CA certificates may follow it in a path; `None`: any number.
+    /// The number of CA certificates that may follow this one in a path, or `None` if unlimited.
     pub path_length: Option<u8>,
-    /// The uses of its key; `None`: not restricted.
+    /// The key usages, or `None` if unrestricted.
     pub key_usages: Option<KeyUsages>,
-    /// Its purposes, empty: not restricted.
+    /// The extended key usages, or empty if unrestricted.
     pub purposes: Vec<Purpose>,
-    /// Its URIs.
+    /// The URI SANs.
     pub uris: Vec<String>,
-    /// Its DNS names.
+    /// The DNS SANs.
     pub dns_names: Vec<String>,
-    /// Its IP addresses.
+    /// The IP address SANs.
     pub ip_addresses: Vec<IpAddr>,
-    /// The names to which it holds those below it; webpki looks at them on each path.
+    /// The name constraints on certificates below this CA. webpki enforces them on each path.
     pub name_constraints: Option<NameConstraints>,
 }
 
 impl CertificateFacts {
-    /// Reads a certificate in DER. It verifies no signature.
+    /// Parses a DER-encoded certificate without verifying its signature.
     pub fn read(der: &[u8]) -> Result<Self, CertificateError> {
         Certificate::read(der).map(|certificate| certificate.facts)
     }
 
-    /// Reads a certificate in DER and verifies that this key signed it.
+    /// Parses a DER-encoded certificate and verifies that `key` signed it.
     pub fn read_signed_by(der: &[u8], key: &PublicKey) -> Result<Self, CertificateError> {
         let certificate = Certificate::read(der)?;
         signature::verify(key, certificate.algorithm, certificate.signed, certificate.signature)?;
         Ok(certificate.facts)
     }
 
-    /// SHA-256 of its SubjectPublicKeyInfo.
+    /// Returns the SHA-256 digest of the SubjectPublicKeyInfo.
     pub fn public_key_digest(&self) -> Digest {
         self.public_key.digest()
     }
 
-    /// Whether subject and issuer are the same name.
+    /// Returns whether the subject and the issuer are the same name.
     pub fn is_self_issued(&self) -> bool {
         self.subject == self.issuer
     }
 
-    /// Whether the certificate is valid at this time.
+    /// Returns whether `now` is within the validity period.
     pub fn is_valid_at(&self, now: Timestamp) -> bool {
         self.not_before <= now && now.floor_to_second() <= self.not_after
     }
 
-    /// Whether the subject is the empty name.
     pub fn has_empty_subject(&self) -> bool {
         self.subject.as_bytes() == [tag::SEQUENCE, 0]
     }
 }
 
-/// The algorithm by which a certificate was signed, if verifiers here accept it of no key.
+/// Returns the certificate's signature algorithm if carrack does not accept it for any key type, or `None` otherwise.
 pub(crate) fn weak_algorithm(der: &[u8]) -> Result<Option<String>, CertificateError> {
     let algorithm = Certificate::read(der)?.algorithm;
     Ok((!signature::is_accepted(algorithm)).then(|| algorithm_text(algorithm)))
 }
 
-/// A certificate as it was read, with what is needed to verify its signature.
+/// A parsed certificate, with the parts that are needed to verify its signature.
 struct Certificate<'a> {
     facts: CertificateFacts,
     signed: &'a [u8],
@@ -183,7 +176,7 @@ impl<'a> Certificate<'a> {
         }
         check_nesting(der, CERTIFICATE_DEPTH_MAX, "certificate")?;
         let mut fields = Reader::single(der, tag::SEQUENCE, "certificate")?.inside();
-        let signed = fields.expect(tag::SEQUENCE, "signed part")?;
+        let signed = fields.expect(tag::SEQUENCE, "TBSCertificate")?;
         let algorithm = fields.expect(tag::SEQUENCE, "signature algorithm")?.content;
         let signature = fields.expect(tag::BIT_STRING, "signature")?.bit_octets("signature")?;
         fields.finish("certificate")?;
@@ -207,7 +200,7 @@ fn read_signed(signed: Element<'_>, algorithm: &[u8]) -> Result<CertificateFacts
     let subject = Der::from(fields.expect(tag::SEQUENCE, "subject")?.whole);
     let public_key = PublicKey::from_spki(fields.expect(tag::SEQUENCE, "public key")?.whole)?;
     let extensions = fields.optional(tag::context_constructed(3))?.ok_or(CertificateError::Version)?;
-    fields.finish("signed part")?;
+    fields.finish("TBSCertificate")?;
     let mut extensions = Extensions::read(Reader::single(extensions.content, tag::SEQUENCE, "extensions")?)?;
     let (key_id, authority_key_id) =
         (read_key_id(extensions.key_id.as_deref())?, read_key_id(extensions.authority_key_id.as_deref())?);
@@ -290,7 +283,8 @@ fn read_validity(element: Element<'_>) -> Result<(Timestamp, Timestamp), Certifi
     Ok((not_before, not_after))
 }
 
-/// UTCTime from 1950 to 2049, GeneralizedTime from 2050, both to the second and in UTC (RFC 5280 section 4.1.2.5).
+/// Parses a validity date: UTCTime for 1950 to 2049 and GeneralizedTime from 2050, both in UTC with whole seconds (RFC
+/// 5280 section 4.1.2.5).
 fn read_time(element: Element<'_>) -> Option<Timestamp> {
     let digits = element.content.strip_suffix(b"Z")?;
     let (year, rest) = match element.tag {

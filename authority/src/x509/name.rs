@@ -1,16 +1,18 @@
-//! The subjects of CA certificates: never empty, one for each key (an auto-rotated root with a reused name or key broke Istio, #19644).
+//! Builds and formats X.509 distinguished names. A CA's subject is never empty and is unique to its key, because an
+//! automatically rotated root with a reused name or key broke Istio (#19644).
 
 use rcgen::{DistinguishedName, DnType};
 
 use super::der::{DerError, Element, Reader, oid_text, tag};
 use crate::{id::KeyId, key::Der};
 
-/// The longest common name and organization (RFC 5280 appendix A.1, ub-common-name and ub-organization-name).
+/// Maximum length of a common name or an organization (RFC 5280 appendix A.1, ub-common-name and ub-organization-name).
 const ATTRIBUTE_CHARACTERS_MAX: usize = 64;
-/// How much of the key id stands in a name: 64 bits, enough to be unique among the CAs of one trust domain.
+/// The number of key ID bytes in a common name. 64 bits are enough to be unique among the CAs of one trust domain.
 const SHORT_KEY_ID_BYTES: usize = 8;
 
-/// The common name of a CA: `<what> <where> <short key id>`; what does not fit is cut, the key id never.
+/// Returns a CA's common name, `<what> <place> <short key ID>`. If it is too long, `place` is truncated and the key ID
+/// is kept.
 pub fn ca_common_name(what: &str, place: &str, key: &KeyId) -> String {
     let key: String = key.0[..SHORT_KEY_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
     let left = ATTRIBUTE_CHARACTERS_MAX - what.len() - key.len() - 2;
@@ -19,7 +21,7 @@ pub fn ca_common_name(what: &str, place: &str, key: &KeyId) -> String {
     format!("{what} {place}{separator}{key}")
 }
 
-/// `CN=<what> <where> <short key id>, O=<organization>`
+/// Returns a CA's subject, `CN=<what> <place> <short key ID>, O=<organization>`.
 pub(crate) fn ca_name(what: &str, place: &str, key: &KeyId, organization: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, cut(organization, ATTRIBUTE_CHARACTERS_MAX));
@@ -27,18 +29,18 @@ pub(crate) fn ca_name(what: &str, place: &str, key: &KeyId, organization: &str) 
     name
 }
 
-/// Cuts text of the grammars of this crate, which is ASCII.
+/// Truncates a string. The input is ASCII, because this crate's name types allow nothing else.
 fn cut(text: &str, characters_max: usize) -> &str {
     text.get(..characters_max).unwrap_or(text)
 }
 
-/// A name for messages, its attributes in their order: `CN=Example Root, O=Example`.
+/// Formats a distinguished name for messages, with its attributes in encoded order: `CN=Example Root, O=Example`.
 pub fn name_text(name: &Der) -> String {
     let attributes = read_attributes(name).unwrap_or_default();
     if attributes.is_empty() { "no name".into() } else { attributes.join(", ") }
 }
 
-/// The common name in a name, if it has one.
+/// Returns the common name (CN) attribute of a distinguished name, if there is one.
 pub fn common_name(name: &Der) -> Option<String> {
     let attributes = read_attributes(name).ok()?;
     attributes.iter().find_map(|attribute| attribute.strip_prefix("CN=").map(str::to_owned))
@@ -65,7 +67,7 @@ fn decode_string(Element { tag, content, .. }: Element<'_>) -> String {
     const UNIVERSAL_STRING: u8 = 0x1c;
     const BMP_STRING: u8 = 0x1e;
     let unit_bytes = match tag {
-        // CAs use it for Latin-1.
+        // CAs use TeletexString for Latin-1 text.
         TELETEX_STRING if str::from_utf8(content).is_err() => 1,
         BMP_STRING => 2,
         UNIVERSAL_STRING => 4,
@@ -75,11 +77,11 @@ fn decode_string(Element { tag, content, .. }: Element<'_>) -> String {
     units.map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
 }
 
-/// How many attributes of a name are shown, and how many characters of each: a message is one line.
+/// Limits on the number of attributes shown and on the length of each, so that a message fits on one line.
 const ATTRIBUTES_SHOWN_MAX: usize = 8;
 const VALUE_SHOWN_MAX: usize = 64;
 
-/// The short names of RFC 4514 section 3.
+/// Returns an attribute's short name from RFC 4514 section 3, or else its OID.
 fn attribute_name(identifier: &[u8]) -> String {
     const DOMAIN_COMPONENT: &[u8] = &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25];
     match identifier {

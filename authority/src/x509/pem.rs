@@ -1,24 +1,26 @@
-//! PEM (RFC 7468, strict on output, lenient about white space on input): blocks end in a newline, inputs are bounded.
+//! Encodes and decodes PEM (RFC 7468). Output is strict, and every block ends with a newline. Input may have extra
+//! white space and is limited in size.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 use crate::key::Der;
 
-/// The most bytes of PEM that are read: a bundle of a hundred RSA certificates fits.
+/// Maximum size of PEM input, enough for a bundle of a hundred RSA certificates.
 pub const PEM_BYTES_MAX: usize = 256 * 1024;
-/// The most blocks that are read from one text.
+/// Maximum number of PEM blocks in one input.
 pub const PEM_BLOCKS_MAX: usize = 128;
-/// Characters of base64 in a line (RFC 7468 section 2).
+/// The number of base64 characters per line (RFC 7468 section 2).
 const LINE_CHARACTERS: usize = 64;
-/// The first and the last line of a block without their labels, and the end of a line that is not full.
+/// The size of a block's BEGIN and END lines without their labels, plus the newline of a partial last line.
 const FRAME_BYTES: usize = 33;
 
-/// The label of a certificate.
+/// The PEM label of a certificate.
 pub const CERTIFICATE: &str = "CERTIFICATE";
-/// The label of a PKCS#10 request.
+/// The PEM label of a PKCS#10 CSR.
 pub const CERTIFICATE_REQUEST: &str = "CERTIFICATE REQUEST";
 
-/// Whether a block of one label is read where another is expected: older tools have their own names for the same (RFC 7468 sections 5.1, 7).
+/// Returns whether the label `found` is accepted as `expected`. Older tools use alternative labels (RFC 7468 sections
+/// 5.1 and 7).
 pub fn same_as(found: &str, expected: &str) -> bool {
     let known = match found {
         "NEW CERTIFICATE REQUEST" => CERTIFICATE_REQUEST,
@@ -28,60 +30,52 @@ pub fn same_as(found: &str, expected: &str) -> bool {
     known == expected
 }
 
-/// Why text is not the PEM that was expected.
+/// An error while decoding PEM.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    /// Too much text.
-    #[error("the PEM text has {bytes} bytes, at most {bytes_max} are allowed")]
+    #[error("the PEM text is {bytes} bytes long, but at most {bytes_max} are allowed")]
     TooLarge {
-        /// Its size.
         bytes: usize,
-        /// The limit.
         bytes_max: usize,
     },
-    /// The number of blocks is wrong.
-    #[error("the PEM text has {found} {label} blocks, {expected} expected")]
+    #[error("the PEM text has {found} {label} blocks, but must have {expected}")]
     WrongNumberOfBlocks {
-        /// The label.
         label: &'static str,
-        /// How many were found; counting stops above the limit.
+        /// The number of blocks found. Counting stops once the limit is exceeded.
         found: usize,
-        /// How many there should be.
+        /// A description of the expected number of blocks.
         expected: &'static str,
     },
-    /// A block with another label.
-    #[error("the PEM text has a block `{found}` where `{expected}` is expected")]
+    /// A block has an unexpected label.
+    #[error("the PEM text has a `{found}` block where `{expected}` is expected")]
     UnexpectedLabel {
-        /// Its label.
         found: String,
-        /// The label that was expected.
         expected: &'static str,
     },
-    /// A block without its line ends.
+    /// A block has lost its line breaks.
     #[error(
-        "line {line} of the PEM text holds more than the beginning of a {label} block: its line ends are missing; copy the file as it is, with \
-         a line of its own for BEGIN, each 64 characters and END"
+        "the {label} block on line {line} of the PEM text has lost its line breaks; copy the file unchanged, with the BEGIN marker, each 64 characters of data and the END marker on separate lines"
     )]
     OnOneLine {
-        /// The line, from 1 upwards.
+        /// The 1-based line number.
         line: usize,
-        /// The label that was expected.
+        /// The expected label.
         label: &'static str,
     },
-    /// A block without end, or bad base64.
-    #[error("line {line} of the PEM text is not what a {label} block has there")]
+    /// A block has no END marker or contains invalid base64.
+    #[error("the {label} block in the PEM text is malformed or incomplete at line {line}")]
     BadLine {
-        /// The line, from 1 upwards.
+        /// The 1-based line number.
         line: usize,
-        /// The label that was expected.
+        /// The expected label.
         label: &'static str,
     },
 }
 
-/// The longest label that is repeated: the longest in use, `ENCRYPTED PRIVATE KEY` and the like, are shorter.
+/// Maximum length of a label that an error message quotes. Real labels, such as `ENCRYPTED PRIVATE KEY`, are shorter.
 pub(super) const LABEL_BYTES_MAX: usize = 32;
 
-/// Writes one block, with a newline at its end.
+/// Encodes one PEM block, with a trailing newline.
 pub fn encode(label: &str, der: &Der) -> String {
     let body = BASE64_STANDARD.encode(der.as_bytes());
     let mut text = String::with_capacity(body.len() + body.len() / LINE_CHARACTERS + 2 * label.len() + FRAME_BYTES);
@@ -93,12 +87,12 @@ pub fn encode(label: &str, der: &Der) -> String {
     text
 }
 
-/// Writes certificates one after the other.
+/// Encodes certificates as concatenated PEM blocks.
 pub fn encode_certificates<'a>(certificates: impl IntoIterator<Item = &'a Der>) -> String {
     certificates.into_iter().map(|certificate| encode(CERTIFICATE, certificate)).collect()
 }
 
-/// Reads a text that is exactly one block of the label.
+/// Decodes input that contains exactly one block with this label.
 pub fn decode_one(text: &str, label: &'static str, bytes_max: usize) -> Result<Der, PemError> {
     let mut blocks = decode(text, label, bytes_max)?;
     match (blocks.pop(), blocks.len()) {
@@ -110,7 +104,7 @@ pub fn decode_one(text: &str, label: &'static str, bytes_max: usize) -> Result<D
     }
 }
 
-/// Reads one or more certificates; a missing final newline, spaces and empty lines do no harm.
+/// Decodes one or more certificates. A missing final newline, extra spaces and empty lines are tolerated.
 pub fn decode_certificates(text: &str) -> Result<Vec<Der>, PemError> {
     let blocks = decode(text, CERTIFICATE, PEM_BYTES_MAX)?;
     if blocks.is_empty() {
@@ -133,7 +127,7 @@ fn decode(text: &str, label: &'static str, bytes_max: usize) -> Result<Vec<Der>,
             (None, Some(("BEGIN", found))) => {
                 return Err(unexpected(found, position + 1, label));
             }
-            // Text outside of blocks explains them (RFC 7468 section 2).
+            // Explanatory text outside the blocks is allowed (RFC 7468 section 2).
             (None, None) if !line.starts_with("-----") => {}
             (Some(body), Some(("END", found))) if same_as(found, label) => {
                 blocks.push(decode_base64(body).filter(|der| !der.is_empty()).ok_or(bad_line)?.into());
@@ -152,8 +146,9 @@ fn decode(text: &str, label: &'static str, bytes_max: usize) -> Result<Vec<Der>,
     }
 }
 
-/// A label is capital letters and digits with spaces (RFC 7468 section 3). Where more stands between the hyphens, the text is on one line,
-/// and what stands there may be a key.
+/// Returns the error for an unexpected BEGIN marker. A label consists of uppercase letters, digits and spaces (RFC 7468
+/// section 3). Anything else means that the block is on a single line, and it must not be quoted because it may contain
+/// a private key.
 fn unexpected(found: &str, line: usize, label: &'static str) -> PemError {
     let is_label = found.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b' ');
     match is_label && found.len() <= LABEL_BYTES_MAX {
@@ -166,7 +161,7 @@ fn boundary(line: &str) -> Option<(&str, &str)> {
     line.strip_prefix("-----")?.strip_suffix("-----")?.split_once(' ')
 }
 
-/// Strict base64 (RFC 4648 section 3.5): padded, and no bits left over.
+/// Decodes strict base64 (RFC 4648 section 3.5), which is padded and has no leftover bits.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64_STANDARD.decode(text).ok()
 }

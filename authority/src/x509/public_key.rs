@@ -1,4 +1,5 @@
-//! Reads public keys by an allow-list, before anything is computed with them (Go's CVE-2023-29409: size before signature).
+//! Parses public keys against an allowlist of algorithms and sizes. The size is checked before any signature is
+//! verified with the key (see Go's CVE-2023-29409).
 
 pub mod external;
 
@@ -11,48 +12,47 @@ use crate::{
     key::{Der, KeyKind, PublicKey},
 };
 
-/// The keys that are accepted, for messages.
+/// The list of accepted key types, for error messages.
 pub const ACCEPTED_KEYS: &str = "EC P-256, EC P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits";
-/// The largest public exponent of an RSA key: 2^32. Larger ones only make verifying slow, and libraries refuse them.
+/// Maximum RSA public exponent, 2^32. Larger exponents only slow down verification, and libraries reject them.
 pub const RSA_EXPONENT_MAX: u64 = 1 << 32;
 
-/// Why a public key is not accepted.
+/// The reason why a public key is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublicKeyError {
-    /// The bytes are no SubjectPublicKeyInfo.
+    /// The input is not a valid SubjectPublicKeyInfo.
     #[error("the public key cannot be read")]
     Malformed(#[from] DerError),
-    /// Another algorithm, curve or encoding.
-    #[error("public keys of the algorithm {found} are not accepted; accepted are {ACCEPTED_KEYS}")]
+    /// The algorithm, curve or encoding is not supported.
+    #[error("the public key algorithm {found} is not accepted; accepted key types are {ACCEPTED_KEYS}")]
     NotAccepted {
         /// The algorithm, with its curve if it has one.
         found: String,
     },
-    /// An RSA key of another size.
-    #[error("an RSA key with {bits} bits is not accepted; accepted are {ACCEPTED_KEYS}")]
+    /// The RSA key size is not supported.
+    #[error("an RSA key with {bits} bits is not accepted; accepted key types are {ACCEPTED_KEYS}")]
     RsaSize {
-        /// The size of its modulus.
+        /// The size of the modulus.
         bits: usize,
     },
-    /// The modulus of an RSA key is even, so that it is no product of two primes.
-    #[error("the modulus of the RSA key is even; accepted are {ACCEPTED_KEYS} with an odd modulus")]
+    /// The RSA modulus is even, so it is not a product of two odd primes.
+    #[error("the modulus of the RSA key is even, but must be odd; accepted key types are {ACCEPTED_KEYS}")]
     RsaEvenModulus,
-    /// The exponent of an RSA key is even, below 3 or above 2^32.
-    #[error("the public exponent of the RSA key is {found}; accepted are odd ones from 3 to {RSA_EXPONENT_MAX}")]
+    /// The RSA exponent is even, below 3 or above 2^32.
+    #[error("the public exponent of the RSA key is {found}, but must be an odd number from 3 to {RSA_EXPONENT_MAX}")]
     RsaExponent {
-        /// The exponent, or its size.
+        /// The exponent, or its bit length if it is very large.
         found: String,
     },
-    /// An EC point that is compressed or has the wrong length.
+    /// The EC point is compressed or has the wrong length.
     #[error(
-        "the point of the {kind} key has {bytes} bytes; only the uncompressed form with {expected} bytes is accepted"
+        "the {kind} key's curve point is {bytes} bytes long; only the uncompressed form with {expected} bytes is accepted"
     )]
     EcPoint {
-        /// The kind of the key.
         kind: KeyKind,
-        /// The length of the point.
+        /// The actual length of the point.
         bytes: usize,
-        /// The length that it should have.
+        /// The length of an uncompressed point.
         expected: usize,
     },
 }
@@ -62,12 +62,12 @@ fn key_id(bits: &[u8]) -> KeyId {
     KeyId(*digest.first_chunk().expect("SHA-256 has more than 20 bytes"))
 }
 
-/// The [`PublicKey::id`] of the key in a certificate. `State::apply` calls this, so it only locates the key and must never validate it:
-/// every release has to return the same result.
+/// Returns the [`PublicKey::id`] of the key in a certificate. `State::apply` calls this, and every release has to
+/// return the same result. It therefore only locates the key and must never validate it.
 pub(crate) fn certified_key_id(certificate: &[u8]) -> Option<KeyId> {
     let mut fields = Reader::single(certificate, tag::SEQUENCE, "certificate").ok()?.inside();
-    let mut fields = fields.expect(tag::SEQUENCE, "signed part").ok()?.inside();
-    // The version, serial number, signature algorithm, issuer, validity and subject.
+    let mut fields = fields.expect(tag::SEQUENCE, "TBSCertificate").ok()?.inside();
+    // Skip the version, serial number, signature algorithm, issuer, validity and subject.
     for skipped in
         [tag::context_constructed(0), tag::INTEGER, tag::SEQUENCE, tag::SEQUENCE, tag::SEQUENCE, tag::SEQUENCE]
     {
@@ -77,29 +77,25 @@ pub(crate) fn certified_key_id(certificate: &[u8]) -> Option<KeyId> {
     Some(key_id(bits))
 }
 
-/// The numbers that a public key consists of, big-endian.
+/// The components of a public key, as big-endian integers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyNumbers<'a> {
-    /// The coordinates of a point, each as long as its curve's field.
+    /// The coordinates of an EC point, each padded to the curve's field size.
     Ec {
-        /// The abscissa.
         x: &'a [u8],
-        /// The ordinate.
         y: &'a [u8],
     },
     /// The encoded point.
     Ed25519(&'a [u8]),
-    /// Both without leading zeros.
+    /// An RSA key. Both numbers have no leading zeros.
     Rsa {
-        /// The modulus.
         modulus: &'a [u8],
-        /// The public exponent.
         exponent: &'a [u8],
     },
 }
 
 impl PublicKey {
-    /// The numbers of the key.
+    /// Returns the components of the key.
     pub fn numbers(&self) -> KeyNumbers<'_> {
         let bits = self.subject_public_key();
         match self.kind {
@@ -109,31 +105,31 @@ impl PublicKey {
             }
             KeyKind::Ed25519 => KeyNumbers::Ed25519(bits),
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
-                let (modulus, exponent) = rsa_numbers(bits).expect("it was read when the key was made");
+                let (modulus, exponent) = rsa_numbers(bits).expect("the key was validated when it was constructed");
                 KeyNumbers::Rsa { modulus, exponent }
             }
         }
     }
 
-    /// Reads a SubjectPublicKeyInfo (RFC 5280 section 4.1.2.7) if its key is of an accepted kind, in the one encoding that
-    /// its specification gives it.
+    /// Parses a SubjectPublicKeyInfo (RFC 5280 section 4.1.2.7). The key must be of an accepted type and use the
+    /// canonical encoding for that type.
     pub fn from_spki(spki: &[u8]) -> Result<Self, PublicKeyError> {
         let (algorithm, bits) = split(spki)?;
         let kind = kind_of(algorithm, bits)?;
         Ok(Self { kind, spki: Der::from(spki), id: key_id(bits) })
     }
 
-    /// The content of the subjectPublicKey bit string: what signature algorithms take as the key.
+    /// Returns the content of the subjectPublicKey bit string, which signature verifiers take as the key.
     pub fn subject_public_key(&self) -> &[u8] {
-        let (_, bits) = split(self.spki.as_bytes()).expect("it was read when the key was made");
+        let (_, bits) = split(self.spki.as_bytes()).expect("the key was validated when it was constructed");
         bits
     }
 }
 
 fn split(spki: &[u8]) -> Result<(&[u8], &[u8]), DerError> {
     let mut inside = Reader::single(spki, tag::SEQUENCE, "public key")?.inside();
-    let algorithm = inside.expect(tag::SEQUENCE, "algorithm of the public key")?.content;
-    let bits = inside.expect(tag::BIT_STRING, "bits of the public key")?.bit_octets("bits of the public key")?;
+    let algorithm = inside.expect(tag::SEQUENCE, "public key algorithm")?.content;
+    let bits = inside.expect(tag::BIT_STRING, "public key bit string")?.bit_octets("public key bit string")?;
     inside.finish("public key")?;
     Ok((algorithm, bits))
 }
@@ -200,7 +196,7 @@ fn is_even(octets: &[u8]) -> bool {
     octets.last().is_none_or(|last| last % 2 == 0)
 }
 
-/// The object identifiers of an AlgorithmIdentifier's content: the algorithm and, for EC keys, the curve.
+/// Formats the OIDs in an AlgorithmIdentifier's content: the algorithm and, for EC keys, the curve.
 pub(crate) fn algorithm_text(content: &[u8]) -> String {
     let mut reader = Reader::new(content);
     let mut identifiers = Vec::new();

@@ -1,4 +1,4 @@
-//! Builds certificate requests for the keys that services, issuers and servers make themselves.
+//! Builds CSRs for the locally generated keys of services, issuers, roots and servers.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, IsCa, KeyUsagePurpose, SanType, string::Ia5String,
@@ -15,20 +15,20 @@ use crate::{
     spiffe::{Identity, TrustDomain},
 };
 
-/// What a request asks for.
+/// The kind of certificate that a CSR requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestedName<'a> {
-    /// A leaf of this identity.
+    /// A leaf certificate for this identity.
     Leaf(&'a Identity),
-    /// An issuer of this trust domain, path length 0.
+    /// An issuer for this trust domain, with path length 0.
     Issuer(&'a TrustDomain),
-    /// A root of this trust domain, whose certificate another CA signs.
+    /// A root for this trust domain, to be signed by another CA.
     Root(&'a TrustDomain),
-    /// A server certificate; the names come from the recorded member.
+    /// A server certificate. Its names come from the server's membership record.
     Server,
 }
 
-/// Builds the PKCS#10 request of the signer's key.
+/// Builds a PKCS#10 CSR for the signer's key.
 pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, SigningError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -40,7 +40,7 @@ pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, S
             params.subject_alt_names = vec![SanType::DnsName(ia5(name)?)]
         }
         RequestedName::Issuer(trust_domain) => {
-            // A CA outside of the servers may take the subject from here.
+            // An external CA may copy the subject from the CSR.
             params.distinguished_name = ca_name("carrack issuer", "", &signer.public_key().id, trust_domain.as_str());
             params.subject_alt_names = vec![SanType::URI(ia5(&format!("spiffe://{trust_domain}"))?)];
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -60,7 +60,7 @@ pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, S
     Ok(Der::from(request.der().as_ref()))
 }
 
-/// The request of a root for a certificate that cross-signs it: it has the root's own name.
+/// Builds the CSR for cross-signing a root. The CSR has the root's own subject.
 pub fn build_bridge_csr(
     signer: &dyn Signer,
     root: &CertificateFacts,
@@ -77,7 +77,7 @@ pub fn build_bridge_csr(
     Ok(Der::from(der::write(tag::SEQUENCE, &[&information, algorithm, &signature])))
 }
 
-/// Text for a name; the names of this crate are ASCII by their grammars.
+/// Converts a name to an IA5String. This crate's name types allow only ASCII.
 pub(crate) fn ia5(text: &str) -> Result<Ia5String, SigningError> {
     Ia5String::try_from(text).map_err(|error| SigningError::Encoder { reason: error.to_string() })
 }

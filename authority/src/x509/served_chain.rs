@@ -1,8 +1,9 @@
-//! What is served with a leaf above its issuer: the bridge while it outlives the leaf, and what leads from an operator's root to the
-//! company's own. Never a self-signed certificate: whoever trusts one has it.
+//! Builds the chain that is served with a leaf: the issuer, the cross-signed certificate if it outlives the leaf, and
+//! the path from an operator-supplied root to the enterprise root. Self-signed certificates are never served, because a
+//! verifier that trusts one already has it.
 //!
-//! The bridge comes first. OpenSSL takes the first certificate that fits and does not look back: a verifier that knows only the former
-//! root must not be led past it.
+//! The cross-signed certificate precedes the root's own chain. OpenSSL takes the first matching certificate and does
+//! not backtrack, so a verifier that trusts only the previous root must see it first.
 
 use super::{
     facts::{CertificateError, CertificateFacts},
@@ -14,7 +15,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// What is above the issuers of one root.
+/// The certificates that are served after any issuer of one root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Above {
     bridge: Option<(Bridge, Vec<Der>)>,
@@ -22,22 +23,25 @@ pub struct Above {
 }
 
 impl Above {
-    /// What is above the issuers of `root`; `former` is the root that signed its bridge, while that is in the bundle. Afterwards nothing
-    /// must follow the bridge: GnuTLS verifies a chain by a root that is in the middle of it only if that ends it.
+    /// Collects the certificates to serve after the issuers of `root`.
+    ///
+    /// `former` is the root that cross-signed `root`, while it is still in the trust bundle. Once it is removed, its
+    /// chain must not follow the cross-signed certificate, because GnuTLS accepts a trusted root in the middle of a
+    /// path only if the chain ends there.
     pub fn new(root: &Root, former: Option<&Root>) -> Result<Self, CertificateError> {
         let above_former = former.map(with_its_chain).transpose()?.unwrap_or_default();
         let bridge = root.bridge.clone().map(|bridge| (bridge, above_former));
         Ok(Self { bridge, own: with_its_chain(root)? })
     }
 
-    /// What is served after a leaf that ends then: its issuer, then the bridge if it lasts as long with what is above that, then what is
-    /// above the root itself.
+    /// Returns the chain for a leaf that expires at `leaf_ends_at`. The issuer comes first, then the cross-signed
+    /// certificate and its chain if that certificate is valid long enough, then the root's own chain.
     pub fn serve(&self, issuer: &Der, leaf_ends_at: Timestamp) -> Vec<Der> {
         let mut served = vec![issuer.clone()];
         let bridge = self.bridge.iter().filter(|(bridge, _)| bridge.not_after >= leaf_ends_at);
         let by_bridge = bridge.flat_map(|(bridge, above)| std::iter::once(&bridge.certificate).chain(above));
         for certificate in by_bridge.chain(&self.own) {
-            // Two roots of one operator have the same certificates above them.
+            // Two roots supplied by the same operator can share parent certificates.
             if !served.contains(certificate) {
                 served.push(certificate.clone());
             }
@@ -46,12 +50,13 @@ impl Above {
     }
 }
 
-/// A root that another CA signed, and the certificates above it; nothing of a self-signed one.
+/// Returns a root's certificate and its parent chain, without any self-signed certificates.
 fn with_its_chain(root: &Root) -> Result<Vec<Der>, CertificateError> {
     let facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
-    // The chain ends with the company's self-signed root if that has name constraints.
+    // The stored chain ends with the self-signed enterprise root if that root has name constraints.
     let above = root.made.chain.iter().filter(|der| !is_self_issued(der));
-    // A self-signed root is an anchor. The certificate that another CA signed for its key is first in the chain.
+    // A self-signed root is a trust anchor and is not served. If another CA has certified its key, that certificate
+    // comes first in the stored chain.
     let own = Some(&root.made.certificate).filter(|_| !facts.is_self_issued());
     Ok(own.into_iter().chain(above).cloned().collect())
 }

@@ -1,4 +1,5 @@
-//! The server CA: transport between the servers of one datacenter, apart from the mesh CA.
+//! Certificate profiles and identities for the server CA, which secures connections between the servers of one
+//! datacenter. It is separate from the mesh CA.
 
 use std::{fmt, net::IpAddr, str::FromStr, time::Duration};
 
@@ -24,24 +25,22 @@ use crate::{
     time::Timestamp,
 };
 
-/// The most DNS names and IP addresses of one server certificate: its own and those that an operator configures.
+/// Maximum number of DNS names and IP addresses in one server certificate, including those that an operator configures.
 pub const SERVER_NAMES_MAX: usize = 32;
 const SUFFIX: &str = ".cluster.carrack";
 
-/// Who a server is to other servers: `spiffe://<cluster id>.cluster.carrack/dc/<datacenter>/server/<node id>`.
+/// A server's identity toward other servers: `spiffe://<cluster id>.cluster.carrack/dc/<datacenter>/server/<node id>`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ServerId {
-    /// The cluster: the servers of one datacenter with one log.
+    /// The ID of the datacenter's Raft cluster.
     pub cluster: Uuid,
-    /// Its datacenter.
     pub datacenter: Name,
-    /// Its node id.
     pub node: NodeId,
 }
 
-/// The trust domain of a cluster's server CA.
+/// Returns the trust domain of a cluster's server CA.
 pub fn cluster_trust_domain(cluster: &Uuid) -> TrustDomain {
-    format!("{cluster}{SUFFIX}").parse().expect("a UUID in lower case and the suffix are a trust domain")
+    format!("{cluster}{SUFFIX}").parse().expect("a lowercase UUID with the suffix is a valid trust domain")
 }
 
 impl fmt::Display for ServerId {
@@ -61,46 +60,41 @@ impl FromStr for ServerId {
         let cluster = trust_domain.strip_suffix(SUFFIX).and_then(|cluster| cluster.parse().ok()).ok_or_else(unknown)?;
         let node = NodeId(node.parse().map_err(|_| unknown())?);
         let id = Self { cluster, datacenter: Name::parse("datacenter", datacenter)?, node };
-        // A UUID and a number can be written in several ways, an id only in one.
+        // Accept only the canonical form, because a UUID and a number can each be written in several ways.
         if id.to_string() == text { Ok(id) } else { Err(unknown()) }
     }
 }
 
-/// A new root of the server CA.
+/// The parameters for a new server CA root.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerRootProfile<'a> {
-    /// The cluster.
+    /// The ID of the datacenter's Raft cluster.
     pub cluster: &'a Uuid,
-    /// Its datacenter.
     pub datacenter: &'a Name,
-    /// Its serial number.
     pub serial: Serial,
-    /// The time.
+    /// The signing time.
     pub now: Timestamp,
-    /// How long it lives.
     pub ttl: Duration,
 }
 
-/// A server certificate.
+/// The parameters for a server certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerProfile<'a> {
-    /// The request of the server's key.
+    /// The CSR for the server's key.
     pub csr: &'a VerifiedServerCsr,
-    /// Who the server is.
+    /// The server's identity.
     pub id: &'a ServerId,
-    /// The names under which clients reach it.
+    /// The DNS names that clients use to reach the server.
     pub dns_names: &'a [DnsName],
-    /// The addresses under which clients reach it.
+    /// The IP addresses that clients use to reach the server.
     pub ip_addresses: &'a [IpAddr],
-    /// Its serial number.
     pub serial: Serial,
-    /// The time.
+    /// The signing time.
     pub now: Timestamp,
-    /// How long it lives.
     pub ttl: Duration,
 }
 
-/// Makes a root of the server CA.
+/// Creates a self-signed server CA root.
 pub fn server_root(signer: &dyn Signer, profile: &ServerRootProfile<'_>) -> Result<SignedCertificate, IssueError> {
     let ServerRootProfile { cluster, datacenter, serial, now, ttl } = *profile;
     let trust_domain = cluster_trust_domain(cluster);
@@ -110,7 +104,7 @@ pub fn server_root(signer: &dyn Signer, profile: &ServerRootProfile<'_>) -> Resu
     sign_root(template, signer, serial, Validity::UNBOUNDED.starting(now, ttl)?)
 }
 
-/// Signs a server certificate, which is both a TLS server's and a TLS client's.
+/// Signs a server certificate, which is valid for both TLS server and TLS client authentication.
 pub fn server(root: &CertificateAuthority, profile: &ServerProfile<'_>) -> Result<SignedCertificate, IssueError> {
     let ServerProfile { csr, id, dns_names, ip_addresses, serial, now, ttl } = *profile;
     let count = dns_names.len() + ip_addresses.len();

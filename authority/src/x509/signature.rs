@@ -1,4 +1,4 @@
-//! Verifies signatures of requests and certificates by an allow-list for each kind of key.
+//! Verifies the signatures on CSRs and certificates, using an allowlist of algorithms for each key type.
 
 use rustls_pki_types::SignatureVerificationAlgorithm;
 use webpki::aws_lc_rs as algorithms;
@@ -12,37 +12,33 @@ use crate::{
     parameters::Parameters,
 };
 
-/// Why a signature is not accepted.
+/// The reason why a signature is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
-    /// The algorithm is unknown, weak, or belongs to another kind of key.
-    #[error("the signature algorithm {found} is not accepted for an {kind} key; accepted are {}", accepted(*kind))]
+    /// The algorithm is unknown, is weak, or does not match the key type.
+    #[error("the signature algorithm {found} is not accepted for an {kind} key; use {}", accepted(*kind))]
     UnsuitedAlgorithm {
-        /// The kind of the key.
         kind: KeyKind,
-        /// The algorithm.
+        /// The algorithm's OIDs.
         found: String,
     },
-    /// RSA-PSS by other rules than RFC 8446 section 4.2.3 has.
+    /// The RSA-PSS parameters differ from those in RFC 8446 section 4.2.3.
     #[error(
-        "RSA-PSS is accepted only with a salt as long as its hash, and SHA-256, SHA-384 or SHA-512 as both of its hashes; `openssl req` has the \
-         longest salt by itself: add -sigopt rsa_pss_saltlen:digest"
+        "RSA-PSS is accepted only with SHA-256, SHA-384 or SHA-512 as both the message and the MGF1 hash, and a salt as long as that hash; `openssl req` defaults to the maximum salt length, so add -sigopt rsa_pss_saltlen:digest"
     )]
     PssParameters,
-    /// The signature was not made by this key over these bytes.
-    #[error("the signature was not made with the private key of the {kind} key {key}")]
+    /// The signature does not verify with this key.
+    #[error("the signature was not created with the private key for the {kind} key {key}")]
     Wrong {
-        /// The kind of the key.
         kind: KeyKind,
-        /// The key.
         key: crate::id::KeyId,
     },
 }
 
-/// The identifier of RSA-PSS (1.2.840.113549.1.1.10), before its parameters.
+/// The encoded OID of RSA-PSS (1.2.840.113549.1.1.10), which precedes its parameters.
 const RSA_PSS: &[u8] = &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 10];
 
-/// Every algorithm by which certificates here may be signed.
+/// All signature algorithms that carrack accepts in certificates.
 pub static ALL: &[&dyn SignatureVerificationAlgorithm] = &[
     algorithms::ECDSA_P256_SHA256,
     algorithms::ECDSA_P256_SHA384,
@@ -59,8 +55,8 @@ pub static ALL: &[&dyn SignatureVerificationAlgorithm] = &[
     algorithms::RSA_PSS_2048_8192_SHA512_LEGACY_KEY,
 ];
 
-/// The two numbers of an ECDSA signature one after the other, each with this many bytes, as JWS has them (RFC 7518 section 3.4).
-/// `None`: it is none.
+/// Converts a DER-encoded ECDSA signature to the JWS format (RFC 7518 section 3.4): `r` followed by `s`, each `bytes`
+/// long. Returns `None` if the signature is malformed.
 pub fn ecdsa_numbers(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     let mut inside = Reader::single(signature, tag::SEQUENCE, "signature").ok()?.inside();
     let mut numbers = Vec::with_capacity(2 * bytes);
@@ -72,8 +68,7 @@ pub fn ecdsa_numbers(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     inside.is_empty().then_some(numbers)
 }
 
-/// Checks that `signature` over `message` was made with the private key of `key`; `algorithm` is the content of the
-/// AlgorithmIdentifier that came with it.
+/// Verifies `signature` over `message` with `key`. `algorithm` is the content of the signature's AlgorithmIdentifier.
 pub(crate) fn verify(
     key: &PublicKey,
     algorithm: &[u8],
@@ -94,7 +89,8 @@ pub(crate) fn verify(
         .map_err(|_| SignatureError::Wrong { kind: key.kind, key: key.id })
 }
 
-/// Whether some key may sign certificates by this algorithm; `algorithm` is the content of an AlgorithmIdentifier.
+/// Returns whether this signature algorithm is accepted for any key type. `algorithm` is the content of an
+/// AlgorithmIdentifier.
 pub(crate) fn is_accepted(algorithm: &[u8]) -> bool {
     ALL.iter().any(|accepted| accepted.signature_alg_id().as_ref() == algorithm)
 }
@@ -115,7 +111,7 @@ const fn accepted(kind: KeyKind) -> &'static str {
         KeyKind::EcP256 | KeyKind::EcP384 => "ECDSA with SHA-256, SHA-384 or SHA-512",
         KeyKind::Ed25519 => "Ed25519",
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
-            "RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512"
+            "RSA PKCS#1 v1.5 or RSA-PSS with SHA-256, SHA-384 or SHA-512"
         }
     }
 }

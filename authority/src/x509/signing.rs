@@ -1,7 +1,9 @@
-//! Lets rcgen encode, and our [`Signer`] sign. rcgen's own error has no room for the reason, so it is kept beside it.
+//! Encodes certificates with rcgen and signs them with a [`Signer`]. rcgen's error type cannot carry the signer's
+//! error, so the adapter stores it separately.
 //!
-//! Names of other certificates are put in byte by byte: rcgen cannot write every name that a company's CA has (an attribute that
-//! is there twice, as `DC=example, DC=com`), and verifiers that compare bytes find no path with a name that was written anew.
+//! Names from other certificates are copied byte for byte. rcgen cannot encode every enterprise CA name, for example a
+//! repeated attribute as in `DC=example, DC=com`. Verifiers that compare names bytewise also find no path if a name is
+//! re-encoded.
 
 use std::cell::RefCell;
 
@@ -10,24 +12,24 @@ use rcgen::{CertificateParams, PublicKeyData, SignatureAlgorithm, SigningKey};
 use super::der::{self, DerError, Reader, tag};
 use crate::key::{Der, KeyKind, PublicKey, Signer, SignerError};
 
-/// Why nothing was signed.
+/// An error while encoding or signing a certificate or CSR.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SigningError {
-    /// The key's keeper refused.
+    /// The signer failed.
     #[error(transparent)]
     Signer(#[from] SignerError),
-    /// The encoder refused what it was given.
-    #[error("the encoder refused: {reason}")]
+    /// The encoder rejected its input.
+    #[error("X.509 encoding failed: {reason}")]
     Encoder {
-        /// What it said.
+        /// The encoder's error message.
         reason: String,
     },
-    /// What the encoder wrote is not what X.509 says.
-    #[error("the encoder wrote what cannot be read: {0}")]
+    /// The encoder's output is not valid X.509.
+    #[error("the X.509 encoder produced output that cannot be read: {0}")]
     Encoded(#[from] DerError),
 }
 
-/// A signer as rcgen sees it, for one signature.
+/// An adapter that presents a [`Signer`] to rcgen for one signature.
 pub(crate) struct SigningAdapter<'a> {
     signer: &'a dyn Signer,
     failure: RefCell<Option<SignerError>>,
@@ -38,7 +40,7 @@ impl<'a> SigningAdapter<'a> {
         Self { signer, failure: RefCell::new(None) }
     }
 
-    /// The signer's error, if that was the cause.
+    /// Converts an rcgen error, and returns the signer's own error if that was the cause.
     pub(crate) fn explain(&self, error: &rcgen::Error) -> SigningError {
         match self.failure.take() {
             Some(failure) => SigningError::Signer(failure),
@@ -66,16 +68,16 @@ impl SigningKey for SigningAdapter<'_> {
     }
 }
 
-/// The names of a certificate, where they are another certificate's.
+/// DER-encoded names that are copied from other certificates into a new one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Names<'a> {
-    /// The subject of the one that signs.
+    /// The subject of the signing CA.
     pub(crate) issuer: &'a Der,
-    /// The subject, unless the template has it.
+    /// The subject, or `None` to use the template's.
     pub(crate) subject: Option<&'a Der>,
 }
 
-/// Signs a certificate by a template. `params` tell what the encoder is to know of the issuer, beside its name.
+/// Signs a certificate built from `template`. `params` gives the encoder the issuer's properties other than its name.
 pub(crate) fn sign_certificate(
     template: &CertificateParams,
     key: &PublicKey,
@@ -88,14 +90,14 @@ pub(crate) fn sign_certificate(
     let encoded = template.signed_by(&SubjectKey(key), &encoder);
     let encoded = encoded.map_err(|error| SigningError::Encoder { reason: error.to_string() })?;
     let mut parts = Reader::single(encoded.der(), tag::SEQUENCE, "certificate")?.inside();
-    let to_be_signed = with_names(parts.expect(tag::SEQUENCE, "signed part")?.inside(), names)?;
+    let to_be_signed = with_names(parts.expect(tag::SEQUENCE, "TBSCertificate")?.inside(), names)?;
     let algorithm = parts.expect(tag::SEQUENCE, "signature algorithm")?.whole;
     let signature = signer.sign(&to_be_signed)?;
     let signature = der::write(tag::BIT_STRING, &[&[0], &signature]);
     Ok(der::write(tag::SEQUENCE, &[&to_be_signed, algorithm, &signature]))
 }
 
-/// The fields of a TBSCertificate (RFC 5280 section 4.1) with these names among them.
+/// Re-encodes a TBSCertificate (RFC 5280 section 4.1) with its issuer and subject replaced by `names`.
 fn with_names(mut fields: Reader<'_>, names: Names<'_>) -> Result<Vec<u8>, DerError> {
     let mut parts = Vec::with_capacity(TBS_FIELDS);
     while !fields.is_empty() {
@@ -109,12 +111,13 @@ fn with_names(mut fields: Reader<'_>, names: Names<'_>) -> Result<Vec<u8>, DerEr
     Ok(der::write(tag::SEQUENCE, &parts))
 }
 
-/// Version, serial number, algorithm, issuer, validity, subject, key, extensions.
+/// The number of TBSCertificate fields: version, serial number, algorithm, issuer, validity, subject, key and
+/// extensions.
 const TBS_FIELDS: usize = 8;
 const ISSUER_PLACE: usize = 3;
 const SUBJECT_PLACE: usize = 5;
 
-/// The key that will sign, for an encoder whose certificate is signed afterwards.
+/// A stand-in signing key that gives rcgen an empty signature. The certificate is signed afterwards.
 struct Unsigned<'a>(&'a PublicKey);
 
 impl PublicKeyData for Unsigned<'_> {
@@ -133,7 +136,7 @@ impl SigningKey for Unsigned<'_> {
     }
 }
 
-/// A public key as rcgen sees it, by the kind that was read from its own SubjectPublicKeyInfo.
+/// An adapter that presents a public key to rcgen, with the key type parsed from its own SubjectPublicKeyInfo.
 pub(crate) struct SubjectKey<'a>(pub(crate) &'a PublicKey);
 
 impl PublicKeyData for SubjectKey<'_> {

@@ -1,7 +1,8 @@
-//! A root that an operator supplies: its certificate and those above it are checked, all of them, before anything is changed.
+//! Validates an operator-supplied root and all of its parent certificates before any state is changed.
 //!
-//! What passes verifies, as far as its certificates tell: at OpenSSL, GnuTLS and Go, which hold anchors to their path lengths and dates,
-//! and at rustls-webpki, which refuses constraints on URIs and subjects and chains of more than six CAs below the anchor.
+//! As far as the certificates can show, an accepted root works with OpenSSL, GnuTLS and Go, which enforce an anchor's
+//! path length and validity period. It also works with rustls-webpki, which rejects constraints on URIs and subjects,
+//! and chains with more than six CAs below the anchor.
 
 mod error;
 mod path;
@@ -27,41 +28,42 @@ use crate::{
     time::Timestamp,
 };
 
-/// What a supplied root must fit.
+/// The requirements that a supplied root must meet.
 #[derive(Clone, Copy, Debug)]
 pub struct SuppliedFor<'a> {
-    /// The key that was supplied with it.
+    /// The public key of the private key that was supplied with the root.
     pub key: &'a PublicKey,
     /// The trust domain of this CA.
     pub trust_domain: &'a TrustDomain,
-    /// `LeafCertTTL`
+    /// The configured `LeafCertTTL`.
     pub leaf_ttl: Duration,
-    /// `IntermediateCertTTL`
+    /// The configured `IntermediateCertTTL`.
     pub intermediate_ttl: Duration,
-    /// The time.
+    /// The time of validation.
     pub now: Timestamp,
-    /// The roots of the bundle, from which it must differ.
+    /// The roots in the trust bundle, from which the new root must differ.
     pub bundle: &'a [CertificateFacts],
-    /// Whether it may lack the room to cross-sign its successor.
+    /// Whether to accept a root whose path length is too short to cross-sign its successor.
     pub without_cross_signing: bool,
 }
 
-/// A supplied root that fits.
+/// A supplied root and its chain, after validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SuppliedCertificates {
-    /// The root.
     pub root: SignedCertificate,
-    /// The certificates above it, nearest first. The self-signed one is included only if it has DNS name constraints, which apply to
-    /// every leaf. It is never served.
+    /// The parent certificates, nearest first. The self-signed one is included only if it has DNS name constraints,
+    /// which apply to every leaf. It is never served.
     pub chain: Vec<Der>,
 }
 
-/// Checks `RootCert`: the root and the certificates above it, in any order and in any text format of [`chain_file`].
+/// Validates `RootCert`, which holds the root and its parent certificates in any order and in any text format of
+/// [`chain_file`].
 pub fn check_supplied(text: &str, wanted: &SuppliedFor<'_>) -> Result<SuppliedCertificates, SuppliedError> {
     let encoded = chain_file::decode_text(text)?;
     let supplied = path::build(&encoded, wanted.key, wanted.now)?;
     let (root, top) = (&supplied[0], &supplied[supplied.len() - 1]);
-    // A self-signed top that is not stored is the only certificate that takes no place in a chain.
+    // A self-signed top certificate that is not stored is the only one that does not count toward the chain length
+    // limit.
     let is_top_dropped = top.facts.is_self_issued() && !constrains_dns(&top.facts);
     expect_count(supplied.len(), usize::from(is_top_dropped) + ROOT_CHAIN_MAX)?;
     check_root(root, wanted)?;
@@ -80,7 +82,7 @@ fn stored_chain(supplied: &[Supplied<'_>]) -> Vec<Der> {
     stored.map(|above| above.der.clone()).collect()
 }
 
-/// Whether `text` contains the certificates from which `root` was imported.
+/// Returns whether `text` contains the certificates from which `root` was imported.
 pub fn is_same_root(text: &str, root: &NewRoot, now: Timestamp) -> bool {
     let (Ok(encoded), Ok(facts)) = (chain_file::decode_text(text), CertificateFacts::read(root.certificate.as_bytes()))
     else {
@@ -89,16 +91,17 @@ pub fn is_same_root(text: &str, root: &NewRoot, now: Timestamp) -> bool {
     let Ok(supplied) = path::build(&encoded, &facts.public_key, now) else { return false };
     let without_top = |chain: &[Der]| chain.iter().filter(|der| !is_self_issued(der)).cloned().collect::<Vec<_>>();
     let (own, above, stored) = (supplied[0].der, without_top(&stored_chain(&supplied)), without_top(&root.chain));
-    // The chain of a company-signed root starts with the supplied certificate, because the root is a generated anchor.
+    // If an enterprise CA signed the root, the root's certificate is a generated anchor, and the supplied certificate
+    // is the first in the stored chain.
     (*own == root.certificate && above == stored) || stored.split_first() == Some((own, above.as_slice()))
 }
 
-/// Whether a certificate can be read and names itself as its issuer.
+/// Returns whether a certificate parses and names itself as its issuer.
 pub(super) fn is_self_issued(der: &Der) -> bool {
     CertificateFacts::read(der.as_bytes()).is_ok_and(|facts| facts.is_self_issued())
 }
 
-/// Checks that a new root differs from those of the bundle in its key, its key identifier and its name.
+/// Checks that a new root's key, key identifier and subject differ from those of every root in the trust bundle.
 pub fn check_beside(root: &CertificateFacts, bundle: &[CertificateFacts]) -> Result<(), SuppliedError> {
     for other in bundle {
         let what = match other {
@@ -112,13 +115,14 @@ pub fn check_beside(root: &CertificateFacts, bundle: &[CertificateFacts]) -> Res
     Ok(())
 }
 
-/// Whether another CA has signed a root: it has its place in the PKI of the operator's company.
+/// Returns whether a root was signed by another CA, which makes it part of an enterprise PKI.
 pub fn is_below_another(root: &NewRoot) -> bool {
     !root.chain.is_empty()
         || CertificateFacts::read(root.certificate.as_bytes()).is_ok_and(|facts| !facts.is_self_issued())
 }
 
-/// Whether a root's path length lets it sign a bridge: that of one which was taken with `ForceWithoutCrossSigning` may not.
+/// Returns whether a root's path length allows it to cross-sign its successor. A root imported with
+/// `ForceWithoutCrossSigning` may be unable to.
 pub fn can_bridge(root: &NewRoot) -> bool {
     CertificateFacts::read(root.certificate.as_bytes()).map_or(true, |facts| has_room_for_bridge(&facts))
 }
@@ -133,7 +137,7 @@ const fn expect_count(count: usize, count_max: usize) -> Result<(), SuppliedErro
     if count > count_max { Err(SuppliedError::TooMany { count, count_max }) } else { Ok(()) }
 }
 
-/// What only the root itself must have.
+/// Runs the checks that apply only to the root and not to its parents.
 fn check_root(root: &Supplied<'_>, wanted: &SuppliedFor<'_>) -> Result<(), SuppliedError> {
     let (facts, place) = (&root.facts, || root.place.clone());
     if facts.public_key != *wanted.key {
@@ -172,7 +176,7 @@ fn check_ca(certificate: &Supplied<'_>) -> Result<(), SuppliedError> {
     Ok(())
 }
 
-/// Each was signed by the one that follows, and the last one by itself if it says so.
+/// Checks that each certificate is signed by the next one, and that the last one is self-signed if it claims to be.
 fn check_links(supplied: &[Supplied<'_>]) -> Result<(), SuppliedError> {
     for (index, (certificate, next)) in supplied.iter().zip(&supplied[1..]).enumerate() {
         if certificate.facts.is_self_issued() {
@@ -190,7 +194,7 @@ fn check_links(supplied: &[Supplied<'_>]) -> Result<(), SuppliedError> {
             checked => checked,
         };
     }
-    // Whoever has signed it is not given: no signature is verified here, but its algorithm is known.
+    // The top certificate's issuer was not supplied, so its signature cannot be verified. Only check the algorithm.
     let weak = weak_algorithm(top.der.as_bytes());
     let weak = weak.map_err(|source| SuppliedError::Certificate { number: top.place.number, source })?;
     weak.map_or(Ok(()), |found| Err(SuppliedError::WeakSignature { place: top.place.clone(), found }))
@@ -207,7 +211,7 @@ fn check_link(certificate: &Supplied<'_>, next: &Supplied<'_>) -> Result<(), Sup
     if let (Some(named), Some(found)) = (certificate.facts.authority_key_id, next.facts.key_id)
         && named != found
     {
-        return Err(refuse(format!("it names the key {named} as its issuer's, and that is {found}")));
+        return Err(refuse(format!("its authority key identifier is {named}, but the next certificate's subject key identifier is {found}")));
     }
     check_signature(certificate, &next.facts.public_key, refuse)
 }
@@ -226,7 +230,8 @@ fn check_signature(
     }
 }
 
-/// RFC 5280 section 6.1.4 (l): self-issued certificates do not count. An issuer always does.
+/// Checks that every path length constraint allows the CAs below it. Self-issued certificates do not count (RFC 5280
+/// section 6.1.4 (l)), and carrack's issuer always does.
 fn check_path_lengths(supplied: &[Supplied<'_>], without_cross_signing: bool) -> Result<(), SuppliedError> {
     let mut needed = 1;
     for certificate in supplied {
@@ -276,7 +281,7 @@ fn check_constraints(certificate: &Supplied<'_>, trust_domain: &TrustDomain) -> 
     if let Some(base) = permitted.iter().find(is_uri)
         && !permitted.iter().any(|base| is_ours(&base))
     {
-        return excludes(base, "all that is permitted");
+        return excludes(base, "the only permitted subtree");
     }
     let unknown = |base: &&ConstrainedName| is_uri(base) || matches!(base, ConstrainedName::Directory);
     match permitted.iter().chain(excluded).find(unknown) {
@@ -285,7 +290,8 @@ fn check_constraints(certificate: &Supplied<'_>, trust_domain: &TrustDomain) -> 
     }
 }
 
-/// RFC 5280 section 4.2.1.10: a host is that host, and with a dot before it everything below it.
+/// Returns whether a URI constraint matches the trust domain. A host matches only itself, and with a leading dot it
+/// matches all subdomains (RFC 5280 section 4.2.1.10).
 fn is_below(trust_domain: &TrustDomain, base: &str) -> bool {
     let (host, base) = (trust_domain.as_str(), base.to_ascii_lowercase());
     if base.starts_with('.') { host.ends_with(&base) } else { host == base || base.is_empty() }

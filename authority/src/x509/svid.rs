@@ -10,13 +10,13 @@ use crate::{
     time::Timestamp,
 };
 
-/// Why a chain is not a valid X509-SVID.
+/// The reason why a chain is not a valid X509-SVID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SvidError {
     /// The chain is empty.
     #[error("no certificate was presented")]
     NoCertificate,
-    /// The leaf has the ID of a trust domain, which only a CA may have.
+    /// The leaf's SPIFFE ID is a bare trust domain, which only a CA may have.
     #[error("the certificate's SPIFFE ID {0} has no path")]
     NoPath(SpiffeUri),
     /// There is no usable root for the leaf's trust domain.
@@ -30,14 +30,14 @@ pub enum SvidError {
 /// A validated X509-SVID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedSvid {
-    /// The identity.
     pub id: SpiffeUri,
-    /// The fields of the leaf.
+    /// The parsed fields of the leaf.
     pub facts: CertificateFacts,
 }
 
-/// Validates `chain`, leaf first. `bundle_of` returns the roots of one trust domain, and nothing for an unknown one. Only the roots of
-/// the leaf's own trust domain are used, so one trust domain cannot issue the identities of another.
+/// Validates `chain`, which starts with the leaf. `bundle_of` returns the roots of one trust domain, or an empty list
+/// for an unknown one. Only the roots of the leaf's own trust domain are used, so one trust domain cannot issue the
+/// identities of another.
 pub fn verify_svid(
     chain: &[impl AsRef<[u8]>],
     bundle_of: impl FnOnce(&TrustDomain) -> Vec<Der>,

@@ -1,5 +1,5 @@
-//! CA certificates that a CA outside of the servers signs: it takes name, key, dates and limits from a template, whose own signature counts
-//! for nothing.
+//! Builds template certificates for an external CA to sign. The CA copies the subject, key, validity and constraints
+//! from the template and ignores its placeholder signature.
 
 use rcgen::CertificateParams;
 
@@ -17,14 +17,15 @@ use crate::{
     spiffe::TrustDomain,
 };
 
-/// The template of a bridge from one root to the next.
+/// Builds the template for cross-signing the new root with the old root.
 pub fn bridge_template(old_root: &CertificateFacts, profile: &BridgeProfile<'_>) -> Result<Der, IssueError> {
     let dates = bridge_dates(old_root, profile)?;
     let template = Template { path_length: Some(BRIDGE_PATH_LENGTH), dates, name_constraints: None };
     template.write(profile.new_root, profile.trust_domain, profile.serial, &PlaceholderSigner(&old_root.public_key))
 }
 
-/// The template of a self-signed twin of a company's intermediate CA: see [`super::certificate::sign_anchor`].
+/// Builds the template for a self-signed copy of an enterprise intermediate CA. See
+/// [`super::certificate::sign_anchor`].
 pub fn anchor_template(
     own: &CertificateFacts,
     trust_domain: &TrustDomain,
@@ -36,8 +37,8 @@ pub fn anchor_template(
     template.write(own, trust_domain, serial, &PlaceholderSigner(&own.public_key))
 }
 
-/// Gives a template the signature algorithm of the CA's key. Vault keeps the template's algorithm when the CA and the subject have the same
-/// type of key, and fails if that algorithm belongs to another type.
+/// A dummy signer that gives a template the signature algorithm of the CA's key. Vault keeps the template's algorithm
+/// when the CA and the subject have the same key type, and fails if that algorithm belongs to another type.
 struct PlaceholderSigner<'a>(&'a PublicKey);
 
 impl Signer for PlaceholderSigner<'_> {
@@ -57,7 +58,7 @@ struct Template {
 }
 
 impl Template {
-    /// A certificate that has the name and the key of another one, and says that it has signed itself.
+    /// Encodes a self-issued certificate with the subject and key of the certificate `of`.
     fn write(
         self,
         of: &CertificateFacts,

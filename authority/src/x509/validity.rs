@@ -1,4 +1,5 @@
-//! The dates of certificates: backdated against skew, never outside of the issuer's.
+//! Computes certificate validity periods. They are backdated to tolerate clock skew, and never extend beyond the
+//! issuer's validity period.
 
 use std::time::Duration;
 
@@ -8,34 +9,32 @@ use crate::time::Timestamp;
 /// The last second that X.509 can express (RFC 5280 section 4.1.2.5): 9999-12-31T23:59:59Z.
 const END_OF_TIME: Timestamp = Timestamp::from_seconds(253_402_300_799);
 
-/// CA and server certificates begin by this share of their life early, at most by a day.
+/// CA and server certificates are backdated by their TTL divided by this number, up to one day.
 const EARLY_SHARE: u32 = 4;
 const EARLY_MAX: Duration = Duration::from_secs(86_400);
 
-/// The first and the last second of a certificate.
+/// The validity period of a certificate. Both bounds are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// The first second.
     pub not_before: Timestamp,
-    /// The last second.
     pub not_after: Timestamp,
 }
 
-/// No time is left within the issuer's dates.
+/// An error for a certificate that cannot be signed because its issuer or root has no validity left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a certificate signed at {now} would end at {ends_at}: its issuer or root ends then")]
+#[error("cannot sign a certificate at {now}: its issuer or root is valid only until {ends_at}")]
 pub struct NoTimeLeft {
-    /// When it would be signed.
+    /// The signing time.
     pub now: Timestamp,
-    /// When it would end.
+    /// The time at which the certificate would expire.
     pub ends_at: Timestamp,
 }
 
 impl Validity {
-    /// Every date: the bounds of a root.
+    /// The widest possible validity period, used as the bounds for a root.
     pub const UNBOUNDED: Self = Self { not_before: Timestamp::EPOCH, not_after: END_OF_TIME };
 
-    /// The time that both have in common.
+    /// Returns the intersection of two validity periods.
     pub fn within(self, other: Self) -> Self {
         Self {
             not_before: self.not_before.max(other.not_before),
@@ -43,25 +42,26 @@ impl Validity {
         }
     }
 
-    /// The dates of a CA or server certificate that is signed now: it begins early, so that what is signed under it, and whoever sees
-    /// it, may have a clock that is behind by so much.
+    /// Returns the validity period, within these bounds, for a CA or server certificate that is signed now. It is
+    /// backdated to tolerate slow clocks on verifiers and on servers that sign under it.
     pub fn starting(self, now: Timestamp, ttl: Duration) -> Result<Self, NoTimeLeft> {
         let early = (ttl / EARLY_SHARE).clamp(BACKDATING, EARLY_MAX);
         self.dated(now.minus(early), now, ttl)
     }
 
-    /// The dates of a leaf that is signed now, when the servers' clocks show `clocks`.
+    /// Returns the validity period, within these bounds, for a leaf that is signed at cluster time `now`. `clocks` is
+    /// the time on the servers' clocks.
     pub fn of_leaf(self, clocks: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, NoTimeLeft> {
         self.dated(clocks.min(now).minus(BACKDATING), now, ttl)
     }
 
-    /// When a certificate of [`Self::starting`] was signed.
+    /// Estimates when a certificate was signed, given a validity period from [`Self::starting`].
     pub fn signed_at(self) -> Timestamp {
         let life = self.not_after.since(self.not_before);
         self.not_before.plus((life / (EARLY_SHARE + 1)).clamp(BACKDATING, EARLY_MAX)).min(self.not_after)
     }
 
-    /// To the second, and within these bounds.
+    /// Builds a validity period that is rounded down to whole seconds and clamped to these bounds.
     fn dated(self, from: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, NoTimeLeft> {
         let asked = Self {
             not_before: from.floor_to_second(),
@@ -114,7 +114,7 @@ mod tests {
         let (clocks, now, hour) = (Timestamp(1_000_000_000), Timestamp(1_007_200_000), Duration::from_secs(3600));
         let dates = Validity::UNBOUNDED.of_leaf(clocks, now, hour).unwrap();
         assert_eq!(dates, Validity { not_before: Timestamp(999_940_000), not_after: Timestamp(1_010_800_000) });
-        // A clock that is ahead of the log does not count.
+        // Server clocks that are ahead of cluster time are ignored.
         assert_eq!(Validity::UNBOUNDED.of_leaf(now, clocks, hour), Validity::UNBOUNDED.of_leaf(clocks, clocks, hour));
     }
 

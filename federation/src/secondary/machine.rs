@@ -1,5 +1,5 @@
-//! The leader's decisions in a secondary, without IO: inputs in, actions out. Whatever fails is tried again with a growing pause, and
-//! leaves what works untouched; nothing but a recorded answer counts as success.
+//! The sans-IO state machine of a secondary's leader, which turns inputs into actions. Each failed operation is retried
+//! with exponential backoff, independently of the others. An operation succeeds only once its result is recorded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,75 +28,75 @@ use tokio::time::Instant;
 use super::status::{SecondaryStatus, StreamError};
 use crate::ports::{Announcement, Heard, IssuerAsked, WanError};
 
-/// The first pause after a failure; it doubles.
+/// The initial retry delay, which doubles after each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The longest pause: when the WAN is back, the datacenter is too, this soon.
+/// The maximum retry delay. It bounds how long the datacenter takes to reconnect after a WAN outage.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// A stream on which nothing came for this long is cut off somewhere: three times the primary's sign of life.
+/// A stream that is idle for this long is considered broken. This is three times the primary's heartbeat interval.
 const SILENT_MAX: Duration = Duration::from_secs(15);
-/// How often the primary is told where this datacenter is although nothing has changed: what a deposed leader said reached it later
-/// perhaps.
+/// Interval for resending an unchanged announcement to the primary, in case a delayed one from a deposed leader has
+/// overwritten it.
 const TOLD_EVERY: Duration = Duration::from_secs(300);
-/// How often the log is told that the primary was heard while nothing changes.
+/// Interval for recording in the Raft log that an unchanged table is still in sync with the primary.
 const HEARD_EVERY: Duration = Duration::from_secs(30);
 
-/// How often the primary is told how many leaves are left under retired roots, while they become fewer.
+/// Interval for reporting the leaf counts under retired roots while those counts change.
 const COUNTS_TOLD_EVERY: Duration = Duration::from_secs(5);
 
-/// Something that happened.
+/// An event for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The primary sent something on a stream.
+    /// The primary sent a message on a table's stream.
     Heard(Table, Heard),
-    /// What is here of a table, with all that was heard of it, is not what the primary has.
+    /// The local replica does not match the primary's digest, although it is fully caught up.
     Differs(Table, Cursor),
-    /// A stream ended, or was never opened.
+    /// A stream was closed or could not be opened.
     Ended(Table, StreamError),
-    /// The log took over what was heard, or did not.
+    /// The result of committing a replicated update to the Raft log.
     Followed(Table, Result<(), String>),
-    /// The primary answered a request for an issuer, which is known by its revision.
+    /// The primary's response to an issuer request, which is identified by its revision.
     Signed(NodeId, Revision, Result<Der, WanError>),
-    /// The log took an issuer, or did not.
+    /// The result of committing an issuer to the Raft log.
     Recorded(NodeId, Result<(), String>),
-    /// The primary was told where this datacenter is, or was not.
+    /// The result of sending an announcement to the primary.
     Announced(Announcement, Result<(), WanError>),
-    /// The primary was told where this datacenter is with the roots, or was not.
+    /// The result of reporting this datacenter's rotation status to the primary.
     Stood(Standing, Result<(), WanError>),
 }
 
-/// Something to do.
+/// An operation that the state machine requests from its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Open a stream from there on.
+    /// Open a table's stream at this cursor.
     Open(Table, Cursor),
-    /// Close a stream.
+    /// Close a table's stream.
     Close(Table),
-    /// Ask another server of the primary than that of this stream next: it is silent.
+    /// Switch to another server in the primary, because this stream's server has stopped sending.
     Distrust(Table),
-    /// Commit what was heard; the stream waits for it.
+    /// Commit a replicated update. The stream is paused until the commit finishes.
     Follow(Table, Command),
-    /// Take the next item of a stream.
+    /// Read the next message from a table's stream.
     Continue(Table),
-    /// Have an issuer signed.
+    /// Request a signed issuer from the primary.
     Sign(Revision, IssuerAsked),
-    /// Commit an issuer.
+    /// Commit a signed issuer.
     Record(NodeId, Command),
-    /// Tell the primary where this datacenter is and which servers it has.
+    /// Report this datacenter's addresses and server list to the primary.
     Announce(Announcement),
-    /// Tell the primary where this datacenter is with the roots.
+    /// Report this datacenter's rotation status to the primary.
     Stand(Standing),
 }
 
-/// What the machine wants.
+/// The output of one step of the state machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// What to do now.
+    /// The actions to perform now.
     pub actions: Vec<Action>,
-    /// When to look again although nothing happens.
+    /// When to poll the state machine again if no input arrives.
     pub wake_at: Option<Instant>,
 }
 
-/// When something that failed is tried again.
+/// The backoff state of a failed operation.
 #[derive(Clone, Copy, Debug)]
 struct Retry {
     backoff: Backoff,
@@ -121,25 +121,25 @@ impl Retry {
 
 #[derive(Debug, Default)]
 struct Stream {
-    /// Since when it is open or being opened; `None`: it is closed.
+    /// When opening the stream started, or `None` if the stream is closed.
     since: Option<Instant>,
-    /// The log is told that nothing of the table is here.
+    /// Whether a command that resets the table's cursor for a full resync is in flight.
     begins_anew: bool,
     retry: Retry,
 }
 
 #[derive(Debug, Default)]
 struct Signing {
-    /// The request that is with the primary or on its way into the log.
+    /// The revision of the issuer request that is being signed by the primary or committed locally.
     asked: Option<Revision>,
     retry: Retry,
 }
 
-/// Something that the primary is told whenever it has changed.
+/// The state of a report that is sent to the primary whenever its content changes.
 #[derive(Debug)]
 struct Telling<T> {
     is_under_way: bool,
-    /// What was told last, and when.
+    /// The last report that was sent successfully, and when.
     told: Option<(T, Instant)>,
     retry: Retry,
 }
@@ -151,7 +151,8 @@ impl<T> Default for Telling<T> {
 }
 
 impl<T> Telling<T> {
-    /// Whether it is told now; `again`: when, if nothing of it has changed. Otherwise it is woken for that.
+    /// Returns whether to send the report now, and marks it as in flight if so. Otherwise schedules a wakeup. Given the
+    /// last report, `again` returns when to resend, or `None` to send immediately.
     fn is_due(
         &mut self,
         now: Instant,
@@ -172,7 +173,7 @@ impl<T> Telling<T> {
         self.is_under_way
     }
 
-    /// It was told, or was not: then why.
+    /// Records the result of sending a report. Returns the error message if it failed.
     fn ended(&mut self, now: Instant, told: T, result: Result<(), WanError>) -> Option<String> {
         self.is_under_way = false;
         match result {
@@ -189,7 +190,7 @@ impl<T> Telling<T> {
     }
 }
 
-/// The machine of one leader's term.
+/// The federation state machine for one term of a secondary's leader.
 #[derive(Debug, Default)]
 pub struct Machine {
     streams: BTreeMap<Table, Stream>,
@@ -199,23 +200,22 @@ pub struct Machine {
     absent: BTreeSet<NodeId>,
     /// The feature level with which the streams were opened.
     level: FeatureLevel,
-    /// The last activation that this datacenter has followed.
+    /// The latest root activation that this datacenter has applied.
     activation: u64,
     status: SecondaryStatus,
 }
 
 impl Machine {
-    /// What is known.
     pub const fn status(&self) -> &SecondaryStatus {
         &self.status
     }
 
-    /// The servers of this datacenter that have not answered for a while.
+    /// Updates the set of local servers that have not responded for a while.
     pub fn see_absent(&mut self, absent: BTreeSet<NodeId>) {
         self.absent = absent;
     }
 
-    /// Takes something that happened.
+    /// Handles an input and returns the resulting actions.
     pub fn take(&mut self, state: &State, log_time: Timestamp, now: Instant, input: Input) -> Verdict {
         let mut actions = self.see_level(state);
         actions.extend(self.see_activation(state));
@@ -236,7 +236,7 @@ impl Machine {
         Verdict { actions, wake_at: verdict.wake_at }
     }
 
-    /// Looks at the state and the time.
+    /// Returns the actions that are due for the current state and time.
     pub fn look(&mut self, state: &State, now: Instant) -> Verdict {
         let mut verdict = Verdict { actions: self.see_level(state), wake_at: None };
         verdict.actions.extend(self.see_activation(state));
@@ -252,8 +252,8 @@ impl Machine {
         verdict
     }
 
-    /// Closes the streams when the feature level has been raised: what was left out on them is read anew, from where apply has set the
-    /// cursors.
+    /// Closes all streams after the feature level is raised. They reopen at the cursors that `State::apply` has reset,
+    /// and so fetch the records that were omitted at the old level.
     fn see_level(&mut self, state: &State) -> Vec<Action> {
         let level = state.feature_level();
         if std::mem::replace(&mut self.level, level) == level {
@@ -264,12 +264,13 @@ impl Machine {
         open.collect()
     }
 
-    /// Closes the stream of the primary's roots when this datacenter has followed an activation: they are read anew. Until then it has kept
-    /// the root that it left as the active one, and does not know what the primary has done with it: a roll back prepares it again.
+    /// Closes the CA stream after this datacenter applies a root activation, so that the roots are fetched again. Until
+    /// the activation, the old root stayed active here regardless of its phase in the primary, where a rollback may
+    /// have prepared it again.
     fn see_activation(&mut self, state: &State) -> Option<Action> {
         let activation = state.roots(Ca::Mesh).activation();
         let before = std::mem::replace(&mut self.activation, activation);
-        // The first one comes with the roots.
+        // The first activation arrives together with the roots, so they are already current.
         if before == activation || before == 0 {
             return None;
         }
@@ -288,13 +289,14 @@ impl Machine {
             stream.since = None;
             stream.retry.failed(now);
             status.is_open = false;
-            status.trouble = Some(StreamError::Other(format!("nothing was heard for {} s", SILENT_MAX.as_secs())));
+            status.trouble = Some(StreamError::Other(format!("no message was received from the primary for {} s", SILENT_MAX.as_secs())));
             verdict.actions.push(Action::Distrust(table));
             verdict.actions.push(Action::Close(table));
         }
         if stream.retry.is_due(now) {
             stream.since = Some(now);
-            // Each of these is one message and has no digest. A primary that came back from copies may have changed it below the cursor.
+            // Always fetch these tables in full: each fits in one message and has no digest. A primary that was
+            // restored from backup may have changed them at a revision below the cursor.
             let is_anew = matches!(table, Table::Ca | Table::Datacenters | Table::RevokedIssuers);
             let from = if is_anew { Cursor::default() } else { state.progress(table).cursor };
             verdict.actions.push(Action::Open(table, from));
@@ -305,7 +307,7 @@ impl Machine {
     }
 
     fn heard(&mut self, state: &State, now: Instant, table: Table, heard: Heard) -> Option<Action> {
-        // One that was closed meanwhile.
+        // Ignore messages from a stream that has since been closed.
         self.streams.get(&table)?.since?;
         let heard = self.without_refused_roots(state, heard);
         let stream = self.streams.entry(table).or_default();
@@ -322,7 +324,7 @@ impl Machine {
         }
         if begins_a_reading(&heard.change) {
             let revision = progress.cursor.revision;
-            tracing::info!(%table, %revision, "a table of the primary is read as a whole");
+            tracing::info!(%table, %revision, "starting a full resync of a table from the primary");
         }
         let primary = primary(state)?.cluster;
         let Heard { change, to, is_all, .. } = heard;
@@ -330,14 +332,15 @@ impl Machine {
         Some(Action::Follow(table, Command::FollowPrimary(Box::new(followed))))
     }
 
-    /// Of a primary whose roots are refused, the switches count all the same: what is halted everywhere halts here.
+    /// Removes rejected roots from a message but keeps the halt flag and the tainted roots, so that a global halt still
+    /// applies here.
     fn without_refused_roots(&mut self, state: &State, heard: Heard) -> Heard {
         let Change::CaAndSwitches(ca, switches) = &heard.change else { return heard };
         let refused = state.refuses_roots(ca);
         let alone = refused.is_some().then(|| state.switches_alone(ca, switches));
         if refused != self.status.refused_roots {
             if let Some(refused) = &refused {
-                tracing::error!(reason = %refused.reason, "the primary's roots are refused, and its switches alone are followed");
+                tracing::error!(reason = %refused.reason, "the primary's roots are refused; replicating only its halt flag and tainted roots");
             }
             self.status.refused_roots = refused;
         }
@@ -347,12 +350,12 @@ impl Machine {
         }
     }
 
-    /// Lets the log forget how far the table was followed: the primary tells all of it then.
+    /// Proposes a reset of the table's replication cursor, which makes the primary send the whole table.
     fn begin_anew(&mut self, state: &State, table: Table, from: Cursor) -> Option<Action> {
         let stream = self.streams.entry(table).or_default();
         stream.since?;
         stream.begins_anew = true;
-        let trouble = format!("it was not what the primary has at revision {}, and is read anew", from.revision);
+        let trouble = format!("the local replica did not match the primary at revision {}; starting a full resync", from.revision);
         tracing::error!(%table, "{trouble}");
         self.status.streams.entry(table).or_default().trouble = Some(StreamError::Other(trouble));
         let (primary, to, change) = (primary(state)?.cluster, Cursor::default(), Change::Nothing);
@@ -374,7 +377,7 @@ impl Machine {
                 status.trouble = None;
                 Action::Continue(table)
             }
-            // What was not taken over must be heard again, from where the log is.
+            // Close the stream, so that the uncommitted update is fetched again from the committed cursor.
             Err(reason) => {
                 stream.since = None;
                 stream.retry.failed(now);
@@ -394,7 +397,8 @@ impl Machine {
         }
     }
 
-    /// The primary signs for servers that it was told of: a request waits while they are being told.
+    /// Sends the pending issuer requests. They wait while an announcement is in flight, because the primary signs only
+    /// for servers that have been announced.
     fn keep_issuers(&mut self, state: &State, now: Instant, verdict: &mut Verdict) {
         let requests = requested_issuers(state);
         self.signing.retain(|node, signing| {
@@ -420,7 +424,8 @@ impl Machine {
         }
     }
 
-    /// The answer is verified before it may enter the log: our key, the root's signature, path length, dates, trust domain.
+    /// Verifies the primary's certificate before proposing it: the key, the root's signature, the path length, the
+    /// validity period and the trust domain.
     fn signed(
         &mut self,
         state: &State,
@@ -433,7 +438,7 @@ impl Machine {
         let verified = result.map_err(|error| error.to_string()).and_then(|certificate| {
             let request = requested_issuers(state).into_iter().find(|request| request.member.node == node);
             let request = request.filter(|request| request.request.revision == revision);
-            let request = request.ok_or_else(|| "another request has taken its place".to_owned())?;
+            let request = request.ok_or_else(|| "the issuer request has been superseded by a newer one".to_owned())?;
             verify(state, log_time, &request, certificate)
         });
         match verified {
@@ -460,7 +465,7 @@ impl Machine {
         signing.asked = None;
         signing.retry.failed(now);
         if self.status.unsigned.get(&node) != Some(&reason) {
-            tracing::warn!(%node, %reason, "the primary has not signed an issuer; it is asked again");
+            tracing::warn!(%node, %reason, "failed to obtain an issuer from the primary; retrying");
         }
         self.status.unsigned.insert(node, reason);
     }
@@ -486,7 +491,8 @@ impl Machine {
         }
     }
 
-    /// What others wait for is told at once, how many leaves are left now and then, and a sign of life in any case.
+    /// Reports the rotation status. Changes that a rotation waits for are sent immediately, changed leaf counts are
+    /// rate limited, and an unchanged status is resent as a heartbeat.
     fn keep_standing(&mut self, standing: Standing, now: Instant, verdict: &mut Verdict) {
         let again = |told: &Standing, at: Instant| match told {
             told if told.differs_in_kind(&standing) => None,
@@ -499,7 +505,7 @@ impl Machine {
     }
 }
 
-/// Whether it is the first page of a whole table.
+/// Returns whether a change is the first page of a full resync.
 const fn begins_a_reading(change: &Change) -> bool {
     match change {
         Change::Policies { page: Some(page), .. }
@@ -519,15 +525,15 @@ fn primary(state: &State) -> Option<&Datacenter> {
 }
 
 fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate: Der) -> Result<SignedIssuer, String> {
-    let wrong = |error: &dyn std::error::Error| format!("the primary's answer is refused: {error}");
-    let cluster = state.cluster().ok_or_else(|| "this datacenter has not begun".to_owned())?;
+    let wrong = |error: &dyn std::error::Error| format!("the issuer certificate from the primary is refused: {error}");
+    let cluster = state.cluster().ok_or_else(|| "this datacenter is not bootstrapped".to_owned())?;
     let csr = VerifiedIssuerCsr::verify(request.request.csr.as_bytes(), &CsrLimits::default());
-    let csr = csr.map_err(|error| format!("the own request cannot be read: {error}"))?;
+    let csr = csr.map_err(|error| format!("the local issuer CSR cannot be read: {error}"))?;
     let root = CertificateFacts::read(request.root.made.certificate.as_bytes()).map_err(|error| wrong(&error))?;
     let check = |at| check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, at);
     let facts = check(log_time).map_err(|error| match check(state.clock().by_clocks(log_time)) {
         Ok(_) => format!(
-            "{}. It is valid by the servers' clocks, and the log's time is ahead of those: run `carrack clock set-back` in this datacenter",
+            "{}. The certificate is valid according to the servers' clocks, but cluster time is ahead of them; run `carrack clock set-back` in this datacenter",
             wrong(&error)
         ),
         Err(_) => wrong(&error),

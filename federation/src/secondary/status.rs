@@ -1,4 +1,4 @@
-//! What an operator sees of a secondary's dealings with the primary.
+//! The status of a secondary's replication from, and requests to, the primary, as shown to operators.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::ports::WanError;
 
-/// Why a table of the primary is not being replicated.
+/// The reason why one of the primary's tables is not being replicated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// The request to the primary failed.
@@ -22,32 +22,32 @@ pub enum StreamError {
     Other(String),
 }
 
-/// One stream.
+/// The status of one table's replication stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamStatus {
-    /// Whether the primary was heard on it since it was opened.
+    /// Whether a message has been received since the stream was opened.
     pub is_open: bool,
-    /// When the primary was heard last.
+    /// When the last message was received.
     pub heard: Option<Instant>,
-    /// The primary's revision then.
+    /// The primary's revision in the last message.
     pub primary_revision: Revision,
-    /// How many revisions of the primary were not here yet then, because a part of the table was still to come.
+    /// The replication lag in revisions at the last message. Nonzero only while part of the table is still to be sent.
     pub lag: u64,
-    /// Why it is not open, or why what came was not taken over.
+    /// The reason why the stream is closed or its last update was not applied.
     pub trouble: Option<StreamError>,
 }
 
-/// All that the leader knows.
+/// The federation status of a secondary, as known to its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecondaryStatus {
-    /// Each stream.
+    /// The status of each table's replication stream.
     pub streams: BTreeMap<Table, StreamStatus>,
-    /// Why a server's issuer was not signed at the last try.
+    /// The error from each server's last issuer request, if it failed.
     pub unsigned: BTreeMap<NodeId, String>,
-    /// Why this datacenter's addresses and server CA were not told at the last try.
+    /// The error from the last attempt to report this datacenter's addresses and server CA, if it failed.
     pub unannounced: Option<String>,
-    /// Why the primary's roots are not taken over.
+    /// The reason why the primary's roots are rejected, if they are.
     pub refused_roots: Option<RefusedRoots>,
-    /// Why it was not told where this datacenter is with the roots at the last try.
+    /// The error from the last attempt to report this datacenter's rotation status, if it failed.
     pub unstood: Option<String>,
 }

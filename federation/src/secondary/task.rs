@@ -1,4 +1,5 @@
-//! Drives the machine while its server leads: streams, requests and proposals run side by side, and what they come to is its input.
+//! Drives the secondary's state machine while this server is the leader. Streams, requests and proposals run
+//! concurrently, and their results become the machine's inputs.
 
 use std::{
     collections::BTreeMap,
@@ -26,12 +27,12 @@ use super::{
 };
 use crate::ports::{Digests, Following, FromPrimary, IssuerAsked, Log, WanError};
 
-/// How long a command may take to commit.
+/// Timeout for committing a command.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
-/// Inputs that wait: a stream has one at most, and a server one request.
+/// Capacity of the input queue. Each stream has at most one pending input, and each server at most one issuer request.
 const INPUTS_MAX: usize = 64;
 
-/// What the machine looks at, beside its inputs.
+/// The tables whose changes wake the state machine.
 const WATCHED: [WatchKey; 7] = [
     WatchKey::Issuers,
     WatchKey::Datacenters,
@@ -42,7 +43,7 @@ const WATCHED: [WatchKey; 7] = [
     WatchKey::Cluster,
 ];
 
-/// Runs a secondary's dealings with the primary until the future is dropped: when leadership is lost.
+/// Runs a secondary's replication and reporting until the future is dropped, which happens when leadership is lost.
 pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn FromPrimary>, status: watch::Sender<SecondaryStatus>) {
     let (inputs, mut received) = mpsc::channel(INPUTS_MAX);
     let mut driver =
@@ -67,7 +68,7 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn FromPrimary>, status: watch
                     publish(&status, &machine);
                 }
                 () = log.changed(seen, deadline) => break,
-                // What has ended is not kept.
+                // Reap finished tasks.
                 Some(_) = driver.work.join_next() => {}
             }
         }
@@ -84,7 +85,7 @@ fn publish(status: &watch::Sender<SecondaryStatus>, machine: &Machine) {
     });
 }
 
-/// An input, and the stream that it comes from if it comes from one.
+/// An input, tagged with the stream that produced it, if any.
 struct Arrived {
     input: Input,
     stream: Option<(Table, u64)>,
@@ -92,10 +93,10 @@ struct Arrived {
 
 struct OpenStream {
     number: u64,
-    /// Lets the reader take its next item.
+    /// Signals the reader task to fetch its next message.
     proceed: mpsc::Sender<()>,
     reader: AbortHandle,
-    /// The server that it is read from, once it is open.
+    /// The address of the server that sends the stream. Set once the stream is open.
     server: Arc<OnceLock<String>>,
 }
 
@@ -109,7 +110,7 @@ struct Driver {
 }
 
 impl Driver {
-    /// The input, unless it comes from a stream that was closed meanwhile.
+    /// Returns the input, or `None` if it comes from a stream that has since been closed.
     fn current(&self, arrived: Arrived) -> Option<Input> {
         let is_current = arrived
             .stream
@@ -152,7 +153,7 @@ impl Driver {
         let inputs = self.inputs.clone();
         self.work.spawn(async move {
             let input = work.await;
-            // The machine is gone when leadership is lost: nobody wants to know any more.
+            // Sending fails only after leadership is lost, when the result is no longer needed.
             drop(inputs.send(Arrived { input, stream }).await);
         });
     }
@@ -179,7 +180,7 @@ impl Driver {
 
     fn distrust(&self, state: &State, table: Table) {
         let server = self.streams.get(&table).and_then(|stream| stream.server.get());
-        // One that has not even opened the stream is left by whoever waits for that.
+        // If the stream never opened, the client that was opening it switches servers on its own.
         if let (Some(known), Some(server)) = (known_primary(state), server) {
             self.primary.distrust(&known, server);
         }
@@ -195,7 +196,7 @@ impl Driver {
         if let Some(stream) = self.streams.get(&table)
             && stream.proceed.try_send(()).is_err()
         {
-            tracing::debug!(%table, "the stream has ended; its reader says so by an input of its own");
+            tracing::debug!(%table, "the stream has already closed; its reader will report that separately");
         }
     }
 
@@ -240,7 +241,7 @@ struct Reader {
 impl Reader {
     async fn read(mut self, primary: &dyn FromPrimary, known: &Datacenter, from: Cursor, reads: FeatureLevel) {
         let reason = match self.items(primary, known, from, reads).await {
-            Ok(()) => StreamError::Other("the primary ended the stream".into()),
+            Ok(()) => StreamError::Other("the primary closed the stream".into()),
             Err(error) => StreamError::Wan(error),
         };
         self.send(Input::Ended(self.table, reason)).await;
@@ -258,15 +259,16 @@ impl Reader {
         while let Some(heard) = heard.next().await {
             let heard = heard?;
             let (mut digests, to) = (heard.digests, heard.to);
-            // A stream from the beginning has missed nothing. What still differs are revocations that a restored primary has lost: they
-            // stay here, however often the table is read.
+            // Skip the digest of expiring records if the stream started from the beginning, because it has missed
+            // nothing. Any remaining difference is due to revocations that a restored primary has lost, and no resync
+            // removes those here.
             digests.ending.take_if(|_| from == Cursor::default());
             self.send(Input::Heard(self.table, heard)).await;
             if self.proceeds.recv().await.is_none() {
                 return Ok(());
             }
             if digests != Digests::default() && self.differs(digests, to, reads).await {
-                // It is closed, and opened again from the beginning.
+                // The state machine closes this stream and reopens it from the beginning.
                 self.send(Input::Differs(self.table, to)).await;
                 self.proceeds.recv().await;
             }
@@ -274,7 +276,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether this datacenter has something else than the primary, which has told all of it.
+    /// Returns whether the fully synced local replica differs from the primary's digests.
     async fn differs(&self, digests: Digests, to: Cursor, reads: FeatureLevel) -> bool {
         let state = self.log.state();
         if state.progress(self.table).cursor != to {
@@ -293,7 +295,7 @@ impl Reader {
 
     async fn send(&self, input: Input) {
         let stream = Some((self.table, self.number));
-        // The machine is gone when leadership is lost: nobody wants to know any more.
+        // Sending fails only after leadership is lost, when the result is no longer needed.
         drop(self.inputs.send(Arrived { input, stream }).await);
     }
 }

@@ -1,4 +1,4 @@
-//! What servers tell agents, as values of the domain.
+//! Converts between the messages of the server-agent protocol and domain types.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,66 +29,68 @@ use super::wan::{
 };
 use crate::{agent, wan};
 
-/// Metadata of an agent's stream: the highest feature level that it reads. Releases of the first level send none.
+/// The gRPC metadata key for the highest feature level that an agent can read. Agents at feature level 1 do not send
+/// it.
 pub const READS_KEY: &str = "carrack-reads";
-/// The metadata in which an agent says the name of its host: for messages alone, its key says who it is.
+/// The gRPC metadata key for an agent's node name. The name is used only in messages; the agent is identified by its
+/// key.
 pub const NODE_KEY: &str = "carrack-node";
-/// The metadata in which a process of an agent says the number that it drew when it started, in hexadecimal digits: two processes with one
-/// key are two hosts with one data directory.
+/// The gRPC metadata key for the random hexadecimal ID that an agent process generates at startup. Two processes with
+/// the same agent key indicate that a data directory was cloned to another host.
 pub const PROCESS_KEY: &str = "carrack-process";
 
-/// What verifiers trust, and where its tellers are.
+/// The trust bundle that a server sends to agents, together with the servers' addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BundleTold {
-    /// The cluster.
+    /// The ID of the datacenter's Raft cluster.
     pub cluster: Uuid,
-    /// The name space that the roots vouch for.
     pub trust_domain: TrustDomain,
     /// The name of the primary datacenter.
     pub primary: Name,
-    /// The roots that are not pruned, without what only servers need.
+    /// The roots that have not been pruned, without the fields that only servers need.
     pub roots: Vec<Root>,
-    /// The bundle of the server CA.
+    /// The roots of the server CA.
     pub server_roots: Vec<Der>,
-    /// Where the servers answer agents, as `host:port`.
+    /// The addresses at which servers accept agent connections, as `host:port`.
     pub servers: Vec<String>,
-    /// What holds between services where no intention decides.
+    /// The policy for connections that match no intention.
     pub default_policy: DefaultPolicy,
-    /// The issuers whose leaves are refused.
+    /// The issuers whose leaves must be rejected.
     pub revoked_issuers: RevokedIssuers,
-    /// The issuers whose leaves agents renew, and in what time from when they hear of it.
+    /// The issuers that are being phased out, each with the time within which an agent must renew its leaves after
+    /// receiving this.
     pub leaving: BTreeMap<KeyId, Duration>,
-    /// The namespaces whose identities reach nobody any more.
+    /// The deleted namespaces, whose identities are denied all connections.
     pub deleted_namespaces: BTreeSet<Name>,
-    /// The services whose DNS names changed last, and when.
+    /// The services whose DNS names changed most recently, with the revision of each change.
     pub renamed: BTreeMap<Name, Revision>,
-    /// The keys by which JWT-SVIDs of this trust domain are signed.
+    /// The public keys that sign this trust domain's JWT-SVIDs.
     pub jwt_keys: Vec<PublicKey>,
-    /// What vouches for other trust domains, in SPIFFE's form.
+    /// The bundles of federated trust domains, in the SPIFFE bundle format.
     pub federated_bundles: BTreeMap<TrustDomain, String>,
-    /// Grows exactly when other roots or keys are in the bundle.
+    /// The bundle's sequence number. It increases exactly when the set of roots or JWT keys changes.
     pub sequence: u64,
 }
 
-/// What a token may do in the datacenter.
+/// A token's permissions in the datacenter, as a server sends them to an agent.
 #[derive(Clone, Debug)]
 pub struct RightsTold {
-    /// Its public id.
+    /// The token's accessor ID, which is not secret.
     pub accessor: AccessorId,
-    /// Its last moment; `None`: it does not end.
+    /// When the token expires, or `None` if it never does.
     pub expires_at: Option<Timestamp>,
-    /// The revision that changed the token last.
+    /// The revision of the last change to the token.
     pub modified: Revision,
-    /// What it may do.
+    /// The token's resolved permissions.
     pub authorizer: Authorizer,
-    /// The namespace in which it lies.
+    /// The namespace that the token belongs to.
     pub namespace: Name,
 }
 
-/// The rules that agents decide by: the rest is decided by servers.
+/// The resource types that agents authorize locally. Servers authorize all others.
 const RESOURCES: [Resource; 4] = [Resource::Agent, Resource::Intention, Resource::Node, Resource::Service];
 
-/// A bundle as it is sent.
+/// Encodes a trust bundle for an agent.
 pub fn bundle_to_wire(bundle: &BundleTold) -> agent::Bundle {
     agent::Bundle {
         cluster_id: uuid_to_wire(bundle.cluster),
@@ -117,7 +119,7 @@ pub fn bundle_to_wire(bundle: &BundleTold) -> agent::Bundle {
     }
 }
 
-/// Namespaces by name.
+/// Parses a list of namespace names.
 pub fn namespaces_from_wire(names: &[String]) -> Result<BTreeSet<Name>, BadMessage> {
     names.iter().map(|name| Name::parse_namespace(name).map_err(|error| bad("namespace", error))).collect()
 }
@@ -148,7 +150,7 @@ fn leaving_from_wire(leaving: &agent::Leaving) -> Result<(KeyId, Duration), BadM
     Ok((KeyId(issuer), Duration::from_millis(leaving.within_ms)))
 }
 
-/// The bundle that a server told.
+/// Decodes a trust bundle received from a server.
 pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleTold, BadMessage> {
     let default_policy = match bundle.default_policy() {
         agent::DefaultPolicy::AclDeny => DefaultPolicy::Acl(Action::Deny),
@@ -193,18 +195,18 @@ fn root_to_wire(root: &Root) -> agent::Root {
     }
 }
 
-/// What else is to be known of a root is in its certificate.
+/// Decodes a root. Fields that the message omits are taken from the root's certificate.
 fn root_from_wire(root: agent::Root) -> Result<Root, BadMessage> {
     let phase = match root.phase() {
         agent::Phase::Prepared => RootPhase::Prepared,
         agent::Phase::Active => RootPhase::Active,
         agent::Phase::Retired => RootPhase::Retired,
-        agent::Phase::Unspecified => return Err(bad("root", format!("there is no phase {}", root.phase))),
+        agent::Phase::Unspecified => return Err(bad("root", format!("unknown phase {}", root.phase))),
     };
     let facts = CertificateFacts::read(&root.certificate).map_err(|error| bad("root", error))?;
     let bridge = (!root.bridge.is_empty()).then(|| {
         let facts = CertificateFacts::read(&root.bridge).map_err(|error| bad("bridge", error))?;
-        let signed_by = facts.authority_key_id.ok_or_else(|| bad("bridge", "it does not say who signed it"))?;
+        let signed_by = facts.authority_key_id.ok_or_else(|| bad("bridge", "it has no authority key identifier"))?;
         let (not_before, not_after) = (facts.not_before, facts.not_after);
         Ok(Bridge { certificate: der_from_wire(&root.bridge), signed_by, not_before, not_after })
     });
@@ -228,7 +230,7 @@ fn root_from_wire(root: agent::Root) -> Result<Root, BadMessage> {
     })
 }
 
-/// A report as it is sent.
+/// Encodes a traffic report.
 pub fn traffic_to_wire(seen: &[Seen]) -> agent::Traffic {
     let seen = seen.iter().map(|seen| agent::Seen {
         source: seen.source.to_string(),
@@ -241,7 +243,7 @@ pub fn traffic_to_wire(seen: &[Seen]) -> agent::Traffic {
     agent::Traffic { seen: seen.collect() }
 }
 
-/// The report that an agent sent.
+/// Decodes a traffic report received from an agent.
 pub fn traffic_from_wire(traffic: agent::Traffic) -> Result<Vec<Seen>, BadMessage> {
     let seen = traffic.seen.into_iter().map(|seen| {
         Ok(Seen {
@@ -256,27 +258,28 @@ pub fn traffic_from_wire(traffic: agent::Traffic) -> Result<Vec<Seen>, BadMessag
     seen.collect()
 }
 
-/// A client's request as its agent sends it.
+/// Wraps a client request that an agent forwards to a server.
 pub fn call_to_wire(request: &wan::CallRequest) -> agent::CallRequest {
     agent::CallRequest { request: request.encode_to_vec().into() }
 }
 
-/// The client's request that an agent sent.
+/// Decodes a client request forwarded by an agent.
 pub fn call_from_wire(message: &agent::CallRequest) -> Result<wan::CallRequest, BadMessage> {
     wan::CallRequest::decode(&*message.request).map_err(|error| bad("request", error))
 }
 
-/// An answer as a server sends it to an agent.
+/// Wraps a server's response to a forwarded request.
 pub fn called_to_wire(response: &wan::CallResponse) -> agent::CallResponse {
     agent::CallResponse { response: response.encode_to_vec().into() }
 }
 
-/// The answer that a server sent.
+/// Decodes a server's response to a forwarded request.
 pub fn called_from_wire(message: &agent::CallResponse) -> Result<wan::CallResponse, BadMessage> {
     wan::CallResponse::decode(&*message.response).map_err(|error| bad("answer", error))
 }
 
-/// Intentions as they are sent, without what people wrote beside them: it decides nothing, and agents show none.
+/// Encodes intentions for an agent. Descriptions and metadata are omitted, because they do not affect authorization and
+/// agents never display them.
 pub fn intentions_to_wire<'a>(intentions: impl Iterator<Item = &'a Intention>) -> agent::Intentions {
     let bare = |intention: &Intention| {
         let mut message = intention_to_wire(intention);
@@ -288,7 +291,7 @@ pub fn intentions_to_wire<'a>(intentions: impl Iterator<Item = &'a Intention>) -
     agent::Intentions { intentions: encoded.collect() }
 }
 
-/// The intentions that a server told.
+/// Decodes intentions received from a server.
 pub fn intentions_from_wire(told: &agent::Intentions) -> Result<Vec<Intention>, BadMessage> {
     let decoded = told.intentions.iter().map(|bytes| {
         let intention = wan::Intention::decode(&**bytes).map_err(|error| bad("intention", error))?;
@@ -297,12 +300,12 @@ pub fn intentions_from_wire(told: &agent::Intentions) -> Result<Vec<Intention>, 
     decoded.collect()
 }
 
-/// Serials of revoked leaves as they are sent.
+/// Encodes the serial numbers of revoked leaves.
 pub fn revoked_to_wire<'a>(serials: impl Iterator<Item = &'a Serial>) -> agent::Revoked {
     agent::Revoked { serials: serials.map(|serial| Bytes::copy_from_slice(&serial.0)).collect() }
 }
 
-/// The serials that a server told.
+/// Decodes the serial numbers of revoked leaves received from a server.
 pub fn revoked_from_wire(told: &agent::Revoked) -> Result<BTreeSet<Serial>, BadMessage> {
     let serial = |bytes: &Bytes| <[u8; 20]>::try_from(&**bytes).map(Serial).map_err(|error| bad("serial", error));
     told.serials.iter().map(serial).collect()
@@ -343,7 +346,7 @@ fn texts(names: &[Name]) -> Vec<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
-/// Rights as they are sent.
+/// Encodes a token's permissions for an agent.
 pub fn rights_to_wire(rights: &RightsTold) -> agent::Rights {
     agent::Rights {
         accessor: uuid_to_wire(rights.accessor.0),
@@ -372,7 +375,7 @@ fn authorizer_from_wire(
     Ok(Authorizer::new([rules_from_wire(rules)?.into()], services, nodes))
 }
 
-/// The rights that a server told.
+/// Decodes a token's permissions received from a server.
 pub fn rights_from_wire(rights: agent::Rights) -> Result<RightsTold, BadMessage> {
     let authorizer = authorizer_from_wire(rights.rules, &rights.services, &rights.nodes)?;
     let authorizer = if rights.is_management { authorizer.with_management() } else { authorizer };

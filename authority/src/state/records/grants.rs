@@ -1,4 +1,5 @@
-//! Tokens, policies, roles and intentions from a snapshot: ids, names and secrets are each one record's.
+//! Restores tokens, policies, roles and intentions from a snapshot, and checks that their IDs, names and secrets are
+//! unique.
 
 use std::sync::Arc;
 
@@ -22,9 +23,9 @@ impl State {
 
     pub(super) fn put_hidden_token_record(&mut self, token: Arc<Token>) -> Result<(), BadRecords> {
         if token.is_local {
-            return Err(contradiction(format!("the hidden token {}", token.accessor), "it is a local one"));
+            return Err(contradiction(format!("the shadowed global token {}", token.accessor), "it is marked as local"));
         }
-        once("a hidden token", self.hidden_tokens.insert(token.accessor, token))
+        once("a shadowed global token", self.hidden_tokens.insert(token.accessor, token))
     }
 
     pub(super) fn put_intention_record(&mut self, intention: Arc<Intention>) -> Result<(), BadRecords> {

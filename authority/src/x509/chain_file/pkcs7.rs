@@ -4,7 +4,7 @@
 
 use crate::x509::der::{DerError, tag};
 
-/// 1.2.840.113549.1.7.2
+/// The OID of `signedData`, 1.2.840.113549.1.7.2.
 const SIGNED_DATA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2];
 const END_OF_CONTENTS: &[u8] = &[0, 0];
 const INDEFINITE_LENGTH: u8 = 0x80;
@@ -24,7 +24,7 @@ impl BerElement<'_> {
     }
 }
 
-/// The X.509 certificates in a `ContentInfo`.
+/// Returns the X.509 certificates in a `ContentInfo`.
 pub(super) fn certificates(content_info: BerElement<'_>) -> Result<Vec<&[u8]>, DerError> {
     let mut fields = content_info.content;
     if take(&mut fields, tag::OBJECT_IDENTIFIER)? != SIGNED_DATA {
@@ -32,7 +32,7 @@ pub(super) fn certificates(content_info: BerElement<'_>) -> Result<Vec<&[u8]>, D
     }
     let mut content = take(&mut fields, tag::context_constructed(0))?;
     let mut fields = take(&mut content, tag::SEQUENCE)?;
-    // The version, the digest algorithms and the encapsulated content.
+    // Skip the version, the digest algorithms and the encapsulated content.
     for skipped in [tag::INTEGER, tag::SET, tag::SEQUENCE] {
         take(&mut fields, skipped)?;
     }
@@ -41,7 +41,7 @@ pub(super) fn certificates(content_info: BerElement<'_>) -> Result<Vec<&[u8]>, D
         let mut choices = take(&mut fields, tag::context_constructed(0))?;
         while !choices.is_empty() {
             let (choice, rest) = split_element(choices)?;
-            // The other choices are attribute certificates and obsolete formats.
+            // Skip the other `CertificateChoices`, which are attribute certificates and obsolete formats.
             if choice.tag == tag::SEQUENCE {
                 found.push(choice.whole);
             }

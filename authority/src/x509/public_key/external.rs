@@ -1,5 +1,5 @@
-//! Public keys of other systems, such as identity providers. They may have sizes and curves that carrack does not certify.
-//! Parsing follows a fixed structure and does not recurse, so nested input cannot exhaust the stack.
+//! Parses the public keys of other systems, such as identity providers. They may have sizes and curves that carrack
+//! does not certify. Parsing follows a fixed structure and does not recurse, so nested input cannot exhaust the stack.
 
 use rustls_pki_types::alg_id;
 
@@ -11,9 +11,7 @@ use crate::x509::der::{DerError, Reader, tag};
 pub enum ExternalKey {
     /// An RSA key. Both numbers are big-endian without leading zeros.
     Rsa {
-        /// The modulus.
         modulus: Vec<u8>,
-        /// The public exponent.
         exponent: Vec<u8>,
     },
     /// A point on P-256 in SEC 1 encoding.
@@ -33,7 +31,7 @@ impl ExternalKey {
     pub fn from_spki(spki: &[u8]) -> Result<Self, DerError> {
         let (algorithm, bits) = split(spki)?;
         // Some encoders omit the NULL parameter of rsaEncryption, so only the object identifier is compared.
-        let identifier = Reader::new(algorithm).expect(tag::OBJECT_IDENTIFIER, "algorithm of the public key")?;
+        let identifier = Reader::new(algorithm).expect(tag::OBJECT_IDENTIFIER, "public key algorithm")?;
         Ok(if alg_id::RSA_ENCRYPTION.starts_with(identifier.whole) {
             Self::from_pkcs1(bits)?
         } else if algorithm == alg_id::ECDSA_P256.as_ref() {
@@ -58,7 +56,7 @@ impl ExternalKey {
     /// Extracts the subject's key. The certificate is only a container: its signature, validity and extensions are not checked.
     pub fn from_certificate(der: &[u8]) -> Result<Self, DerError> {
         let mut certificate = Reader::single(der, tag::SEQUENCE, "certificate")?.inside();
-        let mut fields = certificate.expect(tag::SEQUENCE, "content of the certificate")?.inside();
+        let mut fields = certificate.expect(tag::SEQUENCE, "TBSCertificate")?.inside();
         fields.optional(tag::context_constructed(0))?;
         fields.expect(tag::INTEGER, "serial number")?;
         for field in ["signature algorithm", "issuer", "validity", "subject"] {

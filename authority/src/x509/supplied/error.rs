@@ -1,4 +1,5 @@
-//! Why a supplied root is refused: which certificate, which value, why, and what to do.
+//! Errors for an operator-supplied root. Each message names the certificate, the offending value, the reason and the
+//! fix.
 
 use std::{fmt, time::Duration};
 
@@ -10,12 +11,11 @@ use crate::{
     x509::{chain_file::ChainFileError, extension::ConstrainedName, facts::CertificateError},
 };
 
-/// Which certificate of `RootCert` it is about.
+/// The position and subject that identify one certificate of `RootCert` in an error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Its number, from 1.
+    /// The 1-based position in `RootCert`.
     pub number: usize,
-    /// Its subject.
     pub subject: String,
 }
 
@@ -25,7 +25,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why a supplied root is refused.
+/// The reason why a supplied root is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SuppliedError {
     /// The text is not in a supported format.
@@ -34,217 +34,186 @@ pub enum SuppliedError {
     /// The name constraints exclude a DNS name that leaves contain.
     #[error("the new root cannot issue a DNS name that is in use: {0}")]
     NamesInUse(String),
-    /// More certificates than chains may be long.
+    /// The chain is too long.
     #[error(
-        "RootCert has {count} certificates, at most {count_max} are allowed here: the root, and above it {ROOT_CHAIN_MAX} CAs, of which the self-signed one at the top may be left out; verifiers give up on longer chains"
+        "RootCert has {count} certificates, but at most {count_max} are allowed: the root and up to {ROOT_CHAIN_MAX} parent CAs, of which the self-signed top one may be omitted; verifiers reject longer chains"
     )]
     TooMany {
-        /// How many there are.
         count: usize,
-        /// How many there may be.
         count_max: usize,
     },
-    /// One cannot be read, or has a key or an extension that is not accepted.
+    /// A certificate cannot be parsed, or has an unsupported key or extension.
     #[error("certificate {number} of RootCert is refused: {source}")]
     Certificate {
-        /// Its number, from 1.
+        /// The 1-based position in `RootCert`.
         number: usize,
-        /// Why.
         source: CertificateError,
     },
-    /// The key belongs to another certificate.
+    /// The private key does not match the root's certificate.
     #[error(
-        "PrivateKey does not belong to {place}: that certifies the key {certified}, PrivateKey is the key {supplied}; include the certificate of PrivateKey, or give the key that belongs to it"
+        "PrivateKey does not belong to {place}: the certificate is for key {certified}, but PrivateKey is key {supplied}; include the certificate for PrivateKey, or supply the matching private key"
     )]
     OtherKey {
-        /// The root.
         place: Place,
-        /// The key that it certifies.
+        /// The key in the certificate.
         certified: KeyId,
-        /// The key that was supplied.
+        /// The key in `PrivateKey`.
         supplied: KeyId,
     },
-    /// Not a CA.
+    /// A certificate is not a CA certificate.
     #[error(
-        "{0} is no CA: its basic constraints lack CA:TRUE, so that nothing that it signs would be trusted; have it signed again as a CA"
+        "{0} is not a CA: its basic constraints lack CA:TRUE, so no certificate that it signs would be trusted; have it reissued as a CA certificate"
     )]
     NotACa(Place),
-    /// It may not sign certificates.
+    /// A certificate's key usage lacks keyCertSign.
     #[error(
-        "{place} may not sign certificates: its key usage is `{found}`, and keyCertSign is needed (X509-SVID section 4.3); have it signed again with keyCertSign and cRLSign"
+        "{place} cannot sign certificates: its key usage is `{found}`, but keyCertSign is required (X509-SVID section 4.3); have it reissued with keyCertSign and cRLSign"
     )]
     KeyUsage {
-        /// Which.
         place: Place,
-        /// Its key usages, or `none`.
+        /// The certificate's key usages, or `none`.
         found: String,
     },
-    /// It is made for some purposes only.
+    /// A certificate's extended key usage lacks serverAuth or clientAuth.
     #[error(
-        "{place} is restricted to the purposes {found}: verifiers hold what is below it to them, and leaves need serverAuth and clientAuth; have it signed again without an extended key usage"
+        "{place} is restricted to the extended key usages {found}: verifiers apply this to all certificates below it, and leaves need both serverAuth and clientAuth; have it reissued without an extended key usage"
     )]
     Purposes {
-        /// Which.
         place: Place,
-        /// The purposes.
+        /// The certificate's extended key usages.
         found: String,
     },
-    /// The root has no subject, so that its issuers would have no issuer name.
-    #[error("{0} has an empty subject: what it signs would not name its issuer; have it signed again with a name")]
+    /// The root's subject is empty, so the certificates that it signs would have no issuer name.
+    #[error("{0} has an empty subject, so the certificates that it signs would have no issuer name; have it reissued with a subject")]
     NoSubject(Place),
-    /// The root has no subject key identifier, by which it is known here.
+    /// The root has no subject key identifier, from which carrack derives its ID.
     #[error(
-        "{0} has no subject key identifier, by which roots are known and found (RFC 5280 section 4.2.1.2); have it signed again with one"
+        "{0} has no subject key identifier, which is needed to identify a root and to build chains (RFC 5280 section 4.2.1.2); have it reissued with one"
     )]
     NoKeyId(Place),
-    /// Something is above a self-signed certificate.
+    /// More certificates follow a self-signed certificate.
     #[error(
-        "{place} is self-signed, so that nothing is above it, but {count} more follow it; leave out those that follow"
+        "{place} is self-signed and must be the last in the chain, but {count} more follow it; remove the certificates after it"
     )]
     NothingAbove {
-        /// Which.
         place: Place,
-        /// How many follow.
+        /// The number of certificates that follow.
         count: usize,
     },
-    /// One was not signed by the one that follows it.
+    /// A certificate was not signed by the next one in the chain.
     #[error(
         "{place} was not signed by {next}: {reason}; supply the certificate of the CA that signed it, and remove unrelated certificates"
     )]
     NotSignedByNext {
-        /// Which.
         place: Place,
-        /// The one that follows.
         next: Place,
-        /// What does not fit.
         reason: String,
     },
-    /// Subject and issuer are the same, but its own key did not sign it.
+    /// A certificate's subject and issuer are the same, but its own key did not sign it.
     #[error(
-        "{place} names itself as its issuer, but its signature is not by its own key: {reason}; give the certificate as it was issued"
+        "{place} names itself as its issuer, but is not signed by its own key: {reason}; supply the certificate exactly as it was issued"
     )]
     NotSelfSigned {
-        /// Which.
         place: Place,
-        /// What does not fit.
         reason: String,
     },
-    /// A signature that verifiers do not accept.
+    /// A certificate has a signature algorithm that verifiers do not accept.
     #[error(
-        "{place} has a signature by the algorithm {found}, which is weak or does not belong to the key that made it; accepted are Ed25519, and ECDSA, RSA PKCS#1 v1.5 and RSA-PSS with SHA-256, SHA-384 or SHA-512; have it signed again"
+        "{place} is signed with the algorithm {found}, which is weak or does not match the signing key; have it reissued with Ed25519, or with ECDSA, RSA PKCS#1 v1.5 or RSA-PSS using SHA-256, SHA-384 or SHA-512"
     )]
     WeakSignature {
-        /// Which.
         place: Place,
-        /// The algorithm's object identifiers.
+        /// The algorithm's OIDs.
         found: String,
     },
-    /// No issuer may follow.
+    /// A path length constraint does not allow an issuer below the root.
     #[error(
-        "{place} has path length {path_length}, but at least {needed} is needed: as many CA certificates follow it in the chain of every leaf (the issuer, and what is between them), and none would verify; have it signed again with path length {with_bridge} or more, or with none"
+        "{place} has path length {path_length}, but at least {needed} is needed: every leaf's chain has that many CA certificates below it, including carrack's issuer, so no leaf would verify; have it reissued with path length {with_bridge} or more, or without a path length constraint"
     )]
     PathLength {
-        /// Which.
         place: Place,
-        /// Its path length.
         path_length: u8,
-        /// How many CA certificates follow it.
+        /// The number of CA certificates below it in a leaf's chain.
         needed: usize,
-        /// How many follow it while the root after this one is introduced.
+        /// The number of CA certificates below it during a rotation to the next root.
         with_bridge: usize,
     },
-    /// An issuer may follow, but no bridge above an issuer.
+    /// A path length constraint allows an issuer, but not a cross-signed certificate with an issuer below it.
     #[error(
-        "{place} has path length {path_length}: issuers fit below it, but when this root is replaced, a bridge and an issuer below that do not (path length {with_bridge} is needed for these), and whoever trusts nothing else would be cut off then; have it signed again with path length {with_bridge} or more, or with none, or accept that with ForceWithoutCrossSigning"
+        "{place} has path length {path_length}, which allows an issuer but is too short to cross-sign the next root (that needs path length {with_bridge}), so clients that trust only this root would fail at the next rotation; have it reissued with path length {with_bridge} or more, or without a path length constraint, or accept this with ForceWithoutCrossSigning"
     )]
     PathLengthForBridge {
-        /// Which.
         place: Place,
-        /// Its path length.
         path_length: u8,
-        /// How many CA certificates would follow it.
+        /// The number of CA certificates below it during a rotation to the next root.
         with_bridge: usize,
     },
-    /// It begins later.
-    #[error("{place} is valid from {not_before} on, and it is {now}; wait until then, or check the clocks")]
+    #[error("{place} is not valid until {not_before}, and the current time is {now}; wait until then, or check the clocks")]
     NotYetValid {
-        /// Which.
         place: Place,
-        /// Its first second.
         not_before: Timestamp,
-        /// The time.
         now: Timestamp,
     },
-    /// It has ended.
-    #[error("{place} ended at {not_after}, and it is {now}; have it renewed")]
+    #[error("{place} expired at {not_after}, and the current time is {now}; have it renewed")]
     Ended {
-        /// Which.
         place: Place,
-        /// Its last second.
         not_after: Timestamp,
-        /// The time.
         now: Timestamp,
     },
-    /// It ends too soon.
+    /// A certificate expires before one issuer TTL plus one leaf TTL have passed.
     #[error(
-        "{place} ends at {not_after}, before {needed_until}: it must outlive an issuer (IntermediateCertTTL, {}) and a leaf (LeafCertTTL, {}) that begin now; have it renewed, or set a shorter IntermediateCertTTL", span(*.intermediate_ttl), span(*.leaf_ttl)
+        "{place} expires at {not_after}, but must be valid until {needed_until} to cover the lifetime of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); have it renewed, or set a shorter IntermediateCertTTL", span(*.intermediate_ttl), span(*.leaf_ttl)
     )]
     EndsTooSoon {
-        /// Which.
         place: Place,
-        /// Its last second.
         not_after: Timestamp,
-        /// When an issuer and a leaf after it would end.
+        /// The current time plus `IntermediateCertTTL` plus `LeafCertTTL`.
         needed_until: Timestamp,
-        /// `IntermediateCertTTL`
+        /// The configured `IntermediateCertTTL`.
         intermediate_ttl: Duration,
-        /// `LeafCertTTL`
+        /// The configured `LeafCertTTL`.
         leaf_ttl: Duration,
     },
-    /// The root is another trust domain's.
+    /// The root's URI SAN names another trust domain.
     #[error(
-        "{place} names {found}, but this is the trust domain `spiffe://{own}`, which never changes; give a root with that URI alone, or without a URI"
+        "{place} has the URI SAN {found}, but the trust domain is `spiffe://{own}` and cannot be changed; supply a root with only that URI, or without a URI"
     )]
     OtherTrustDomain {
-        /// The root.
         place: Place,
-        /// Its URIs.
+        /// The root's URI SANs.
         found: String,
-        /// The URI that it may have.
+        /// This CA's trust domain.
         own: TrustDomain,
     },
-    /// It excludes the trust domain.
+    /// A certificate's name constraints exclude the trust domain.
     #[error(
-        "the name constraints of {place} exclude the trust domain `{trust_domain}`: {base} is {how}; have it signed again without constraints on URIs"
+        "the name constraints of {place} exclude the trust domain `{trust_domain}`: {base} is {how}; have it reissued without constraints on URIs"
     )]
     ExcludesTrustDomain {
-        /// Which.
         place: Place,
-        /// The trust domain.
         trust_domain: TrustDomain,
-        /// What it permits or excludes.
+        /// The permitted or excluded subtree.
         base: ConstrainedName,
-        /// `excluded` or `all that is permitted`.
+        /// `excluded` or `the only permitted subtree`.
         how: &'static str,
     },
-    /// It constrains names in a way that verifiers do not implement.
+    /// A certificate has a type of name constraint that verifiers do not implement.
     #[error(
-        "{place} has name constraints on {base}: agents and other verifiers do not implement these and refuse every chain below; have it signed again without constraints on URIs and subjects"
+        "{place} has name constraints on {base}: agents and other verifiers do not support such constraints and would reject every chain below it; have it reissued without constraints on URIs or subjects"
     )]
     NameConstraints {
-        /// Which.
         place: Place,
-        /// What it constrains.
+        /// The constrained subtree.
         base: ConstrainedName,
     },
-    /// It is, or is too like, a root that is in the bundle.
+    /// The root has the same key, key identifier or subject as a root in the trust bundle.
     #[error(
-        "the new root has the {what} of root {other}, which is in the bundle: verifiers could not tell them apart; give a root with a key and a name of its own"
+        "the new root has the same {what} as root {other}, which is in the bundle, so verifiers could not distinguish them; supply a root with a different key and subject"
     )]
     AlreadyHere {
-        /// What is the same.
+        /// The field that both roots share.
         what: &'static str,
-        /// The root.
+        /// The ID of the existing root.
         other: KeyId,
     },
 }

@@ -11,9 +11,10 @@ use crate::{
     x509::{facts::CertificateFacts, name::name_text},
 };
 
-/// Returns the certificate of `key`, then its issuers. The result is not empty unless `encoded` is.
+/// Returns the certificate for `key`, followed by its chain of issuers. The result is empty only if `encoded` is.
 ///
-/// If the path does not reach a self-signed CA, the unrelated certificates follow it, so that validation reports the missing link.
+/// If the path does not reach a self-signed CA, the unrelated certificates are appended, so that validation reports the
+/// missing link.
 pub(super) fn build<'a>(
     encoded: &'a [Der],
     key: &PublicKey,
@@ -48,7 +49,8 @@ pub(super) fn build<'a>(
     unreadable.map_or(Ok(path), Err)
 }
 
-/// Removes the best candidate: one that is valid now, then a self-signed issuer (the shortest path), then the one that expires last.
+/// Removes and returns the best candidate. It prefers a currently valid certificate, then a self-signed issuer (the
+/// shortest path), then the latest expiry.
 fn take_best<'a>(
     unused: &mut Vec<Supplied<'a>>,
     now: Timestamp,
