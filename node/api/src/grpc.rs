@@ -1,4 +1,5 @@
-//! The gRPC port (8503): first contact of joining servers, and leaf certificates. TLS 1.3 with the server's certificate.
+//! The gRPC listener (port 8503), which serves joins, agents and leaf certificate requests. It uses TLS 1.3 with the
+//! server's certificate.
 
 mod agents;
 mod certificates;
@@ -30,31 +31,33 @@ use self::{
 };
 use crate::{http::Edge, wan};
 
-/// The largest message: a CSR and its names fit many times.
+/// The maximum message size. It is many times the size of a CSR with its names.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The most requests of one connection at once.
+/// The maximum number of concurrent requests on one connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;
-/// The most streams that a connection may reset before they are answered (CVE-2023-44487).
+/// The maximum number of streams that a client may reset before the server has accepted them (HTTP/2 Rapid Reset,
+/// CVE-2023-44487).
 pub const PENDING_RESETS_MAX: usize = 32;
-/// How often an idle connection is probed, and how long it has to answer.
+/// The HTTP/2 keep-alive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// How long a server on a slow link has to answer a probe.
+/// The keep-alive timeout of Raft connections, which allows for slow links.
 const SLOW_LINK_ANSWERS_WITHIN: Duration = Duration::from_secs(60);
-/// The longest any request takes: a joiner waits for the leader's signature.
+/// The timeout of any request. The slowest request is a join, which waits for the leader to sign a certificate.
 const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 
-/// A gRPC server with this port's limits.
+/// Returns a gRPC server with the connection limits and the request timeout.
 pub fn limited_server() -> Server {
     unhurried_server().timeout(REQUEST_WITHIN)
 }
 
-/// The same without a limit on the time of a request, for the Raft port: a snapshot may take hours on a slow link, where the answer to a
-/// probe waits behind it.
+/// Returns a gRPC server for the Raft listener, which has no request timeout. On a slow link a snapshot can take hours,
+/// and keep-alive responses queue behind it.
 pub fn raft_server() -> Server {
     unhurried_server().http2_keepalive_timeout(Some(SLOW_LINK_ANSWERS_WITHIN))
 }
 
-/// The same for the agent's socket, on which streams last as long as the program at the other end.
+/// Returns a gRPC server for the agent's Unix socket. It has no request timeout, because streams stay open for as long
+/// as the client runs.
 pub fn host_server() -> Server {
     unhurried_server()
 }
@@ -67,7 +70,7 @@ fn unhurried_server() -> Server {
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
 }
 
-/// The services of this port.
+/// Returns the services of the gRPC listener.
 pub fn routes(context: &Arc<Context>, edge: &Arc<Edge>) -> Routes {
     let cluster = ClusterServer::new(Cluster::new(context.clone()));
     let agents = AgentsServer::new(Agents::new(context.clone(), edge.clone()));
@@ -76,7 +79,7 @@ pub fn routes(context: &Arc<Context>, edge: &Arc<Edge>) -> Routes {
     let calls = CallsServer::new(Calls::new(edge.clone(), context.stopped.clone()));
     let calls = calls.max_decoding_message_size(wan::REQUEST_BYTES_MAX);
     let calls = calls.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
-    // Memory for so large a message is taken for agents alone.
+    // Authenticate the agent before decoding, so that only agents can make the server allocate such large messages.
     let known = context.clone();
     let calls = InterceptedService::new(calls, move |request: Request<()>| {
         agent_of(&request, &known)?;
@@ -101,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a request is answered that takes ten minutes.
+    /// Returns whether a request that takes ten minutes gets a response.
     async fn waits_long(mut server: Server) -> bool {
         let (near, far) = tokio::io::duplex(1 << 16);
         let slow = Router::new().fallback(|| async {

@@ -1,5 +1,5 @@
-//! The HTTP API that Consul's clients speak, and carrack's own routes beside it. Reads are linearizable unless the request
-//! says `stale`; routes for monitoring need neither token nor quorum.
+//! The Consul-compatible HTTP API, and carrack's own routes. Reads are linearizable unless the request sets `stale`.
+//! Monitoring routes need neither a token nor a quorum.
 
 pub(crate) mod acl;
 pub mod agent_api;
@@ -28,12 +28,12 @@ pub use self::{
     state::{Edge, Listener},
 };
 
-/// The routes of one listener.
+/// Returns the router for one listener.
 pub fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
     dispatch::router(edge, listener)
 }
 
-/// The server that `edge` serves.
+/// Returns the context of the server that `edge` belongs to.
 pub(crate) fn context_of(edge: &Edge) -> Arc<carrack_daemon::server::context::Context> {
     edge.context.clone()
 }

@@ -1,4 +1,4 @@
-//! From a data directory and a token to a running agent, and its end.
+//! Starts an agent from a data directory and an optional join token, and stops it.
 
 use std::{
     net::SocketAddr,
@@ -56,38 +56,36 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-/// How often it is looked whether this agent has slept, and for what nobody uses any more.
+/// The interval for detecting that the agent was suspended, and for dropping idle subscriptions.
 const TICK: Duration = Duration::from_secs(1);
-/// The least time between two looks at what is revoked.
+/// The minimum interval between checks of the revocation list.
 const REVOCATIONS_APART: Duration = Duration::from_secs(2);
-/// How long the tasks of a stopping agent may take to end.
+/// How long a stopping agent waits for its tasks to finish.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// Accepted connections that wait to be served.
+/// The maximum number of accepted connections that wait to be served.
 const ACCEPTED_MAX: usize = 64;
-/// The socket's part of the connections that this process may have open.
+/// The agent's Unix socket may use one in this many of the process's open files.
 const SOCKETS_PART: usize = 4;
 
-/// What an agent needs from the machine. The simulator has its own of each.
+/// The interfaces through which an agent accesses its host. The simulator substitutes its own implementation of each.
 #[derive(Clone)]
 pub struct AgentPorts {
-    /// The machine's clock.
     pub wall_clock: Arc<dyn WallClock>,
-    /// Random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// Makes private keys.
+    /// Generates private keys.
     pub key_maker: Arc<dyn KeyMaker>,
-    /// Connections.
+    /// Opens and accepts network connections.
     pub network: Arc<dyn Network>,
-    /// Connections within this host.
+    /// Accepts Unix socket connections.
     pub sockets: Arc<dyn LocalSockets>,
-    /// How many files and connections it may have open.
+    /// The limit on open files and connections.
     pub open_files: OpenFiles,
-    /// Where the agent keeps its key.
+    /// Opens the data directory, which holds the agent's key.
     pub place: OpenPlace,
 }
 
 impl AgentPorts {
-    /// Those of a real machine.
+    /// Returns the production implementations, which use the real host.
     pub fn of_machine() -> Self {
         Self {
             wall_clock: Arc::new(MachineClock),
@@ -101,61 +99,56 @@ impl AgentPorts {
     }
 }
 
-/// How an agent runs.
+/// The settings of an agent.
 #[derive(Clone, Debug)]
 pub struct AgentOptions {
-    /// Where it keeps its key.
+    /// The directory that holds the agent's key and identity.
     pub data_dir: PathBuf,
-    /// Where it answers the workloads of its host; loopback.
+    /// The loopback address of the HTTP API for the workloads on this host.
     pub http: SocketAddr,
-    /// The most connections there; `None`: as many as this program and the system allow.
+    /// The maximum number of HTTP connections. `None` allows as many as carrack's and the system's limits permit.
     pub http_connections: Option<usize>,
-    /// Names of this machine, beside its own, by which clients without a token may ask it.
+    /// Additional host names that clients without a token may use in the HTTP `Host` header.
     pub http_names: Vec<String>,
-    /// How long it answers by what it knows while no server is heard; `None`: always.
+    /// How long the agent serves cached data after its last contact with a server. `None` means no limit.
     pub staleness_max: Option<Duration>,
-    /// Servers of its datacenter beside those that it has heard of, as `host:port`.
+    /// Server addresses, as `host:port`, to use in addition to the ones that the agent has discovered.
     pub servers: Vec<String>,
-    /// With what it joins, the first time.
+    /// The token with which the agent joins on its first start.
     pub join: Option<AgentTokenText>,
 }
 
-/// An agent could not start.
+/// The reason why an agent could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentStartError {
-    /// Its directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] AgentDirectoryError),
-    /// The join.
+    /// Joining the datacenter failed.
     #[error(transparent)]
     Join(#[from] AgentJoinError),
-    /// It has not joined, and no token was given.
-    #[error("the data directory {path} holds no agent yet: make a token with `carrack token agent --node <name>`, and start with --join", path = path.display())]
+    /// The agent has not joined yet, and no token was given.
+    #[error("the data directory {path} holds no agent yet: create a token with `carrack token agent --node <name>`, and start the agent with --join", path = path.display())]
     NotJoined {
-        /// The directory.
         path: PathBuf,
     },
-    /// Its certificate.
-    #[error("the agent's own certificate cannot be shown")]
+    /// The agent's certificate cannot be loaded for TLS.
+    #[error("cannot load the agent's own certificate for TLS")]
     Identity(#[from] IdentityError),
-    /// The port.
-    #[error("cannot listen on {address}: set --listen-http to another address, or stop what uses this one")]
+    /// The HTTP listener cannot be opened.
+    #[error("cannot listen on {address}: set --listen-http to another address, or stop the process that uses this one")]
     Listen {
-        /// The address.
         address: SocketAddr,
-        /// What the operating system said.
         source: std::io::Error,
     },
-    /// The socket.
-    #[error("cannot open the socket {} (listen.socket): name another file, or stop what uses this one", path.display())]
+    /// The Unix socket cannot be opened.
+    #[error("cannot open the socket {} (listen.socket): choose another path, or stop the process that uses this one", path.display())]
     Socket {
-        /// Its file.
         path: PathBuf,
-        /// What the operating system said.
         source: std::io::Error,
     },
-    /// The port is for this machine alone.
-    #[error("--listen-http {0} is not on loopback: the answers hold private keys, and are for this machine alone")]
+    /// The HTTP address is not a loopback address.
+    #[error("--listen-http {0} is not a loopback address: responses contain private keys, so the agent serves only clients on this machine")]
     NotLoopback(SocketAddr),
 }
 
@@ -169,13 +162,14 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Joins if it has not, and runs.
-    /// Boxed for the reason that [`crate::Server::start`] gives.
+    /// Starts the agent, and first joins the datacenter if the agent has not joined yet. The future is boxed for the
+    /// same reason as in [`crate::Server::start`].
     pub fn start(options: AgentOptions, ports: AgentPorts) -> BoxFuture<'static, Result<Self, AgentStartError>> {
         Box::pin(Self::join_and_run(options, ports))
     }
 
-    /// Whether the servers reject the agent in `data_dir`, because it was removed or another agent took its name.
+    /// Returns whether the servers reject the agent in `data_dir`, because it was removed or another agent took its
+    /// name.
     pub async fn is_rejected(
         data_dir: &Path,
         servers: Vec<String>,
@@ -275,27 +269,27 @@ impl Agent {
         Ok(Self { identity, directory, edge, stop, tasks: Mutex::new(tasks) })
     }
 
-    /// Who it is.
     pub fn identity(&self) -> &AgentIdentity {
         &self.identity
     }
 
-    /// What it knows of the bundle, tokens and intentions.
+    /// Returns the agent's cache of the trust bundle, tokens and intentions.
     pub fn followed(&self) -> &Arc<Followed> {
         &self.edge.followed
     }
 
-    /// The leaves that it keeps.
+    /// Returns the agent's cache of leaf certificates.
     pub fn leaves(&self) -> &Arc<LeafCache> {
         &self.edge.leaves
     }
 
-    /// What it answers from.
+    /// Returns the state that the agent's API handlers share.
     pub fn edge(&self) -> &Arc<HostEdge> {
         &self.edge
     }
 
-    /// Keeps leaves in files from now on. What goes wrong is said in the log and in what [`Followed::heard`] gives.
+    /// Starts tasks that write leaves to files and keep them renewed. Errors are logged, and reported by
+    /// [`Followed::heard`].
     pub fn keep_files(&self, all: Vec<AgentFiles>, ports: &AgentPorts) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         for AgentFiles { files, token_file } in all {
@@ -308,14 +302,14 @@ impl Agent {
         }
     }
 
-    /// Tells the servers from now on who talks to whom on this host.
+    /// Starts a task that reports this host's service-to-service traffic to the servers.
     pub fn report_traffic(&self) {
         let edge = self.edge.clone();
         let work = async move { report(&edge.link, &edge.traffic).await };
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(until(self.stop.subscribe(), work));
     }
 
-    /// Gives the programs of this host their identity from now on.
+    /// Starts serving workload identities to local programs on the agent's Unix socket.
     pub fn serve_socket(&self, settings: SocketSettings, ports: &AgentPorts) -> Result<(), AgentStartError> {
         let SocketSettings { path, auth_method, bearer_token_file } = settings;
         let method = auth_method.to_string();
@@ -330,7 +324,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Leaves the datacenter after it has been stopped: its servers forget it, and its directory forgets who it was.
+    /// Deregisters the stopped agent from the servers, and deletes its identity from the data directory.
     pub async fn leave(&self) {
         let left = match self.edge.link.leave().await {
             Ok(()) => self.directory.forget().map_err(|error| chain_of(&error)),
@@ -338,17 +332,17 @@ impl Agent {
         };
         if let Err(error) = left {
             let node = &self.identity.node;
-            log::warn!(%error, "this agent has not left its datacenter: `carrack agent remove {node}` does that for it");
+            log::warn!(%error, "this agent could not leave its datacenter: remove it with `carrack agent remove {node}`");
         }
     }
 
-    /// Ends it.
+    /// Stops the agent, and waits a limited time for its tasks to finish.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         let ended = async { while tasks.join_next().await.is_some() {} };
         if timeout(STOP_WITHIN, ended).await.is_err() {
-            log::warn!("the agent's tasks did not end in time");
+            log::warn!("the agent's tasks did not stop in time");
         }
     }
 }
@@ -360,14 +354,12 @@ async fn joined(
     clock: &TlsClock,
 ) -> Result<(AgentIdentity, Contacts), AgentStartError> {
     match (directory.joined()?, &options.join) {
-        // A supervisor gives the same command line at each start.
+        // A token is not an error here, because a supervisor passes the same command line on every start.
         (Some(joined), token) => {
             if let Some(token) = token.as_ref().filter(|token| token.node != joined.0.node) {
                 let path = options.data_dir.display();
                 log::warn!(
-                    "this agent continues as `{}`, to which the data directory {path} belongs; the join token in the command line is for \
-                     `{}`, and is not \
-                     used: for that name, start it with an empty data directory",
+                    "this agent continues as `{}`, the identity in the data directory {path}; the join token in the command line is for `{}` and is ignored: to join under that name, start the agent with an empty data directory",
                     joined.0.node,
                     token.node
                 );
@@ -394,17 +386,17 @@ fn serve_http(
 async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {
     tokio::select! {
         () = work => {}
-        // An error means that the agent itself is gone: that is an end too.
+        // An error means that the agent was dropped, which also counts as a stop.
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
 
-/// Notices by the clock that this process was stopped or its machine suspended.
+/// Uses the wall clock to detect that this process was paused or its machine was suspended.
 async fn watch_sleep(link: &Link, followed: &Followed) {
     loop {
         if followed.is_awake() {
             log::warn!(
-                "this agent has slept, or the clock was set forward: it fetches the bundle before it serves anything"
+                "this agent was suspended, or the clock jumped forward: it fetches the bundle again before it serves any request"
             );
             link.sleep_is_over();
         }
@@ -413,10 +405,11 @@ async fn watch_sleep(link: &Link, followed: &Followed) {
     }
 }
 
-/// Leaves that are revoked are renewed at once.
+/// Renews cached leaves as soon as they are revoked.
 async fn follow_revocations(followed: &Followed, leaves: &LeafCache) {
     loop {
-        // What a server cannot tell is asked for again after a pause, and so is what no leaf needs yet.
+        // The delay paces retries while the server cannot send the revocation list, and polling while no leaf is
+        // cached.
         sleep(REVOCATIONS_APART).await;
         if !leaves.is_empty() {
             followed.revocations_change(|| leaves.look_again()).await;
@@ -424,7 +417,8 @@ async fn follow_revocations(followed: &Followed, leaves: &LeafCache) {
     }
 }
 
-/// A new bundle: leaves move to its active root at once, and where the servers are is kept for the next start.
+/// Handles each new trust bundle: renews leaves under its active root immediately, and saves the server addresses for
+/// the next start.
 async fn follow_bundles(
     followed: &Followed,
     leaves: &LeafCache,
@@ -443,9 +437,9 @@ async fn follow_bundles(
         }
         match directory.keep(identity, &contacts) {
             Ok(()) => kept = contacts,
-            // With a full disk, say: it goes on, and tries again with the next bundle.
+            // The disk may be full, for example. Keep running, and retry with the next bundle.
             Err(error) => {
-                log::warn!(error = %chain_of(&error), "where the servers are is not kept for the next start");
+                log::warn!(error = %chain_of(&error), "cannot save the addresses of the servers for the next start");
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Who a starting server is: its data directory knows, or it creates a datacenter, or joins one.
+//! Determines the identity of a starting server: loads it from the data directory, bootstraps a new datacenter, or
+//! joins an existing one.
 
 use carrack_authority::{State, federation::Datacenter, id::StoreId, spiffe::TrustDomain};
 use carrack_base::{
@@ -22,7 +23,7 @@ use super::{
 };
 
 impl Parts {
-    /// Who this server is: as its data directory says, or as it begins or joins a datacenter now.
+    /// Returns this server's identity, either from the data directory or by bootstrapping or joining a datacenter.
     pub(super) async fn identity(&self, data: &DataDirectory, start: Start) -> Result<NodeIdentity, StartError> {
         match (data.contents()?, start) {
             (Contents::Initialised(_), Start::Again | Start::Restored) => Ok(data.server()?),
@@ -30,13 +31,13 @@ impl Parts {
                 Err(self.has_server(&identity, "--bootstrap"))
             }
             (Contents::Initialised(identity), Start::Join(_)) => Err(self.has_server(&identity, "--join")),
-            // Fails with the reason: the directory is empty or half made.
+            // This returns an error that explains whether the directory is empty or only partly initialized.
             (_, Start::Again | Start::Restored) => Ok(data.server()?),
             (contents, Start::Bootstrap) => {
                 if contents == Contents::Empty {
                     other_servers::rule_out_datacenter(&self.config, &self.ports.network, &self.tls_clock()).await?;
                 }
-                // An earlier attempt to begin as a secondary may have left one.
+                // An earlier attempt to bootstrap as a secondary may have left a federation token behind.
                 self.keys.forget_federation_token().map_err(|error| StartError::Own(error.into()))?;
                 self.new_datacenter(data, None)
             }
@@ -71,8 +72,8 @@ impl Parts {
         Ok(())
     }
 
-    /// Adds `server_address` to the token's addresses. The token is stored until the primary has admitted this datacenter, so it must
-    /// stay within the size limit.
+    /// Adds the `server_address` values to the token's addresses. The token is stored until the primary has admitted
+    /// this datacenter, so it must stay within the size limit.
     fn with_configured_addresses(&self, mut token: FederationTokenText) -> FederationTokenText {
         token.addresses = configured_first(&self.config.server_addresses, &token.addresses);
         while token.addresses.len() > 1 && token.expose_text().len() > TOKEN_TEXT_BYTES_MAX {
@@ -81,7 +82,7 @@ impl Parts {
         token
     }
 
-    /// Applies `server_address` to a join that an earlier start left unfinished.
+    /// Applies `server_address` to the stored token of a join that an earlier run left unfinished.
     pub(super) fn update_stored_federation_token(&self) -> Result<(), StartError> {
         let Some(stored) = self.stored_federation_token()? else { return Ok(()) };
         let token = self.with_configured_addresses(stored.clone());
@@ -100,8 +101,8 @@ impl Parts {
         PrimaryContact { token, network: self.ports.network.clone(), clock: self.tls_clock() }
     }
 
-    /// The primary, while it has not admitted this server's datacenter. Each start asks it again: until the datacenter begins, only the token is
-    /// stored.
+    /// Fetches the primary's record if this secondary is not bootstrapped yet. Every start fetches it again, because
+    /// only the token is stored until bootstrap.
     pub(super) async fn primary(&self, state: &State) -> Result<Option<Datacenter>, StartError> {
         if state.cluster().is_some() {
             return Ok(None);
@@ -117,7 +118,7 @@ impl Parts {
         let cluster = self.random_uuid();
         let trust_domain = match primary.or(self.config.trust_domain.as_ref()) {
             Some(trust_domain) => trust_domain.clone(),
-            None => format!("{cluster}.carrack").parse().expect("a UUID in lower case and a suffix are a trust domain"),
+            None => format!("{cluster}.carrack").parse().expect("a lowercase UUID with this suffix is a valid trust domain"),
         };
         if primary.is_none() {
             data.write_bootstrap_secret(&self.random_uuid())?;

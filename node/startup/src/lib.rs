@@ -1,4 +1,5 @@
-//! Where a server or an agent is put together from its parts, and only here: every other crate holds parts that know nothing of the whole.
+//! Assembles and starts a server or an agent. This is the only crate that wires the components together. The other
+//! crates provide components that do not depend on the whole.
 
 mod agent;
 mod identity;

@@ -1,4 +1,5 @@
-//! The ports of a server: bound before anything else is done, served when everything is there, closed first when it stops.
+//! The listeners of a server. They are bound before the Raft log is opened, served once all components exist, and
+//! closed first at shutdown.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -27,25 +28,24 @@ use tonic::service::{Routes, interceptor::InterceptedService};
 
 use super::server::{Stop, Tasks};
 
-/// Accepted connections that wait to be served: a burst while the server is busy.
+/// The maximum number of accepted connections that wait to be served. The queue absorbs a burst while the server is
+/// busy.
 const ACCEPTED_MAX: usize = 64;
 
-/// The ports of [`Bound`] but the one of the other servers, and those for the proxies of other meshes, which few have.
+/// The number of listeners that always get a share of the open files, in addition to Raft: WAN, gRPC, HTTP, HTTPS and
+/// metrics. The Linkerd, Istio and bundle listeners are rarely used, and count only if enabled.
 const PORTS_BESIDE_RAFT: usize = 5;
 
-/// A port cannot be opened.
+/// A listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} for {port}: set `listen.{port}` to another address, or stop what uses this one")]
+#[error("cannot listen on {address} for {port}: set `listen.{port}` to another address, or stop the process that uses this one")]
 pub struct ListenError {
-    /// Which port.
     pub port: Port,
-    /// The address.
     pub address: SocketAddr,
-    /// What the operating system said.
     pub source: io::Error,
 }
 
-/// The opened ports.
+/// The listeners of a server, bound but not yet served.
 pub(super) struct Bound {
     raft: Box<dyn Listen>,
     wan: Option<Box<dyn Listen>>,
@@ -63,7 +63,7 @@ pub(super) struct Bound {
 type Accepted = ReceiverStream<io::Result<Connection<BoxedStream>>>;
 
 impl Bound {
-    /// Opens every port, or says which one cannot be.
+    /// Binds every configured listener. The error names the first one that fails.
     pub(super) async fn bind(
         network: &dyn Network,
         listen: &config::Listen,
@@ -86,7 +86,7 @@ impl Bound {
         })
     }
 
-    /// Serves every port until it is told to stop.
+    /// Spawns the tasks that serve every listener until `stop` is signaled.
     pub(super) fn serve(
         self,
         context: &Arc<Context>,
@@ -167,7 +167,7 @@ async fn bind_if(
     }
 }
 
-/// Runs the acceptor; it ends when whoever serves the connections does.
+/// Spawns the acceptor and returns its stream of connections. The acceptor exits when the stream is dropped.
 fn accept(acceptor: Acceptor, listener: Box<dyn Listen>, tasks: &mut JoinSet<()>) -> Accepted {
     let (accepted, connections) = mpsc::channel(ACCEPTED_MAX);
     tasks.spawn(acceptor.run(listener, accepted));
@@ -178,7 +178,7 @@ async fn serve_raft(context: Arc<Context>, accepted: Accepted, stopped: watch::R
     let service = InterceptedService::new(context.replica.service(), name_peer);
     let serving = grpc::raft_server().add_service(service).serve_with_incoming_shutdown(accepted, ended(stopped));
     if let Err(error) = serving.await {
-        log::error!(%error, "the Raft port is not served any more");
+        log::error!(%error, "the Raft listener failed and no longer serves requests");
     }
 }
 
@@ -186,7 +186,7 @@ async fn serve_grpc(context: Arc<Context>, edge: Arc<http::Edge>, accepted: Acce
     let routes = grpc::routes(&context, &edge);
     let serving = grpc::limited_server().add_routes(routes).serve_with_incoming_shutdown(accepted, ended(stopped));
     if let Err(error) = serving.await {
-        log::error!(%error, "the gRPC port is not served any more");
+        log::error!(%error, "the gRPC listener failed and no longer serves requests");
     }
 }
 
@@ -195,14 +195,14 @@ async fn serve_wan(service: WanService, edge: Arc<http::Edge>, accepted: Accepte
     let reports = wan::reports(&edge, service.parts());
     let server = wan::limited_server().add_service(wan::service(service)).add_service(calls).add_service(reports);
     if let Err(error) = server.serve_with_incoming_shutdown(accepted, ended(stopped)).await {
-        log::error!(%error, "the WAN port is not served any more");
+        log::error!(%error, "the WAN listener failed and no longer serves requests");
     }
 }
 
 async fn serve_proxies(service: Routes, port: Port, accepted: Accepted, stopped: watch::Receiver<bool>) {
     let server = grpc::limited_server().add_routes(service);
     if let Err(error) = server.serve_with_incoming_shutdown(accepted, ended(stopped)).await {
-        log::error!(%port, %error, "the port for proxies is not served any more");
+        log::error!(%port, %error, "the listener for mesh proxies failed and no longer serves requests");
     }
 }
 
@@ -214,6 +214,6 @@ async fn keep_leaves_fresh(edge: Arc<http::Edge>, stopped: watch::Receiver<bool>
 }
 
 async fn ended(mut stopped: watch::Receiver<bool>) {
-    // An error means that the server itself is gone: that is an end too.
+    // An error means that the server was dropped, which also counts as a stop.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }

@@ -1,4 +1,4 @@
-//! Asks the servers of `--server-address` before a start that would make two datacenters of one.
+//! Probes the servers in `--server-address` before a start that could split a datacenter into two clusters.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -16,11 +16,11 @@ use tokio::time::sleep;
 
 use super::start_error::StartError;
 
-/// The pause before all addresses are asked again.
+/// The delay before all addresses are probed again.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 
-/// Ends when every configured address has answered, and none of them as a server of this datacenter: a server that is started with
-/// `--bootstrap` each time, and whose volume was lost, must not begin a second CA.
+/// Waits until every configured address has responded, and fails if one of them is a server of this datacenter. A
+/// server that is always started with `--bootstrap` must not create a second CA after it loses its volume.
 pub(super) async fn rule_out_datacenter(
     config: &Config,
     network: &Arc<dyn Network>,
@@ -42,15 +42,15 @@ pub(super) async fn rule_out_datacenter(
         }
         log::warn!(
             silent = silent.join("; "),
-            "nothing begins yet: the data directory is empty, and a server of `--server-address` does not answer. If the datacenter exists, its \
-             volume was lost here, and a second CA must not begin. For a new datacenter start without `--server-address`"
+            "not bootstrapping yet: the data directory is empty, and a server in `--server-address` is unreachable. If the datacenter already exists, this server has lost its volume and must not create a second CA. To create a new datacenter, start without `--server-address`"
         );
         sleep(ASK_AGAIN).await;
     }
 }
 
-/// Fails if another server of this one's cluster answers at a configured address: it has moved, and the log's addresses do not lead to it.
-/// Silence is what a server that goes on alone expects.
+/// Fails if another server of this cluster responds at a configured address. Such a server has moved, so the addresses
+/// in the log do not reach it. Unreachable addresses are expected, because this server is recovering as the only
+/// survivor.
 pub(super) async fn rule_out_survivors(
     me: &NodeIdentity,
     config: &Config,
@@ -69,7 +69,7 @@ pub(super) async fn rule_out_survivors(
 }
 
 async fn ask(config: &Config, network: &Arc<dyn Network>, clock: &TlsClock) -> Vec<(String, io::Result<ServerId>)> {
-    // One list may be given to all servers.
+    // Skip this server's own address, because all servers may share one list.
     let others = config.server_addresses.iter().filter(|address| **address != config.advertise.grpc);
     let asked = others.map(ToString::to_string).map(|address| async {
         let answer = who_answers(&**network, clock, &address).await;

@@ -1,4 +1,4 @@
-//! A server that restarts without an advertised address continues with the one that its datacenter has recorded.
+//! Lets a server that restarts without an advertised address reuse the address that its datacenter has recorded.
 
 use carrack_authority::{Command, member::Addresses};
 use carrack_base::{
@@ -21,7 +21,7 @@ pub(super) fn complete(advertise: &mut Advertise, me: &NodeIdentity, replica: &R
     adopt("advertise.grpc", grpc, &recorded.grpc)?;
     match (wan, &recorded.wan) {
         (Some(wan), Some(recorded)) => adopt("advertise.wan", wan, recorded)?,
-        // The WAN listener was off until now.
+        // The WAN listener was disabled until now, so it has no recorded address.
         (Some(wan), None) if wan.is_unspecified() => wan.host.clone_from(&raft.host),
         _ => {}
     }
@@ -29,7 +29,7 @@ pub(super) fn complete(advertise: &mut Advertise, me: &NodeIdentity, replica: &R
     Ok(())
 }
 
-/// After a crash, the newest addresses may be in the log and not yet in the state.
+/// Returns this server's recorded addresses. After a crash, the newest ones may be in the log but not yet in the state.
 fn recorded(me: &NodeIdentity, replica: &Replica) -> Option<Addresses> {
     let logged = replica.unapplied().into_iter().rev().find_map(|command| match command {
         Command::AnnounceServer { node, addresses, .. } if node == me.node => Some(addresses),

@@ -1,4 +1,4 @@
-//! A running server, and how it stops.
+//! The handle of a running server, and its shutdown sequence.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -16,9 +16,9 @@ use super::{
     start_error::StartError,
 };
 
-/// How long the tasks of a stopping server may take to end.
+/// How long a stopping server waits for its tasks to finish.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// How long the Raft port may take to end when nothing is behind it any more.
+/// How long a stopping server waits for Raft connections to close after the replica has shut down.
 const RAFT_PORT_WITHIN: Duration = Duration::from_secs(2);
 
 /// A running server.
@@ -27,17 +27,17 @@ pub struct Server {
     pub(super) config: Config,
     pub(super) stop: Stop,
     pub(super) tasks: Mutex<Tasks>,
-    /// Held for its lock.
+    /// Keeps the data directory locked while the server runs.
     pub(super) _data: Arc<DataDirectory>,
 }
 
-/// Tells the tasks that they end.
+/// The shutdown signals of a server's tasks. The Raft listener stops last.
 pub(super) struct Stop {
     pub(super) all_but_raft: watch::Sender<bool>,
     pub(super) raft_port: watch::Sender<bool>,
 }
 
-/// What runs in a server.
+/// The running tasks of a server.
 #[derive(Default)]
 pub(super) struct Tasks {
     pub(super) all_but_raft: JoinSet<()>,
@@ -45,38 +45,41 @@ pub(super) struct Tasks {
 }
 
 impl Server {
-    /// Starts a server, and answers when it listens. It issues as soon as the datacenter has a leader and it has an issuer.
-    /// Boxed, because an `async fn` is compiled in each crate that awaits it, with all that it starts.
+    /// Starts a server, and returns once it is listening. The server issues certificates as soon as the datacenter has
+    /// a leader and the server has an issuer.
+    ///
+    /// The future is boxed because an `async fn` is compiled, with everything that it calls, in each crate that awaits
+    /// it.
     pub fn start(config: Config, start: Start, ports: ServerPorts) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(start::start(config, start, ports))
     }
 
-    /// What its edges share.
+    /// Returns the state that the server's API handlers share.
     pub fn context(&self) -> &Arc<Context> {
         &self.context
     }
 
-    /// Its configuration.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Stops listening to clients, lets what is under way end with Raft still there to decide it, and closes the store cleanly.
+    /// Stops accepting clients, lets in-flight requests finish while Raft can still commit them, and closes the store
+    /// cleanly.
     pub async fn stop(self) {
         let Tasks { all_but_raft, raft_port } =
             std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         self.stop.all_but_raft.send_replace(true);
         end("some tasks", all_but_raft, STOP_WITHIN).await;
         self.stop.raft_port.send_replace(true);
-        // The other servers' streams of entries last as long as the replica does.
+        // Shut down the replica first, because the peers' replication streams stay open until then.
         self.context.replica.shutdown().await;
-        end("the connections of the Raft port", raft_port, RAFT_PORT_WITHIN).await;
+        end("the connections of the Raft listener", raft_port, RAFT_PORT_WITHIN).await;
     }
 }
 
 async fn end(what: &str, mut tasks: JoinSet<()>, within: Duration) {
     if tokio::time::timeout(within, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-        log::warn!("{what} did not end within {} and are cut off", readable(within));
+        log::warn!("{what} did not stop within {} and were aborted", readable(within));
         tasks.shutdown().await;
     }
 }

@@ -1,4 +1,4 @@
-//! From a configuration and a data directory to a running server.
+//! Builds and starts a server from its configuration and its data directory.
 
 use std::sync::{Arc, Mutex, atomic::AtomicBool};
 
@@ -54,18 +54,18 @@ use super::{
     tls_clock::LateClock,
 };
 
-/// How a server starts.
+/// The mode in which a server starts.
 #[derive(Debug)]
 pub enum Start {
-    /// It creates a datacenter.
+    /// Creates a new datacenter.
     Bootstrap,
-    /// It creates a datacenter as a secondary of the primary that made the token.
+    /// Creates a new datacenter as a secondary of the primary that created the token.
     BootstrapSecondary(FederationTokenText),
-    /// It joins the datacenter that made the token.
+    /// Joins the datacenter that created the token.
     Join(JoinTokenText),
-    /// It continues with its data directory.
+    /// Restarts from the existing data directory.
     Again,
-    /// It continues with a copy of its data directory, as every server of the datacenter does.
+    /// Restarts from a backup of the data directory. Every server of the datacenter must be restored this way.
     Restored,
 }
 
@@ -80,16 +80,16 @@ pub(super) async fn start(config: Config, start: Start, ports: ServerPorts) -> R
     parts.run(data, identity).await
 }
 
-/// What a server is put together from.
+/// The inputs from which a server is built.
 pub(super) struct Parts {
     pub(super) config: Config,
     pub(super) ports: ServerPorts,
     pub(super) keys: Arc<ServerKeys>,
-    /// Whether every server of the datacenter was restored from a copy.
+    /// Whether every server of the datacenter was restored from a backup.
     is_restored: bool,
 }
 
-/// What is there once the log is open.
+/// The components that exist once the Raft log is open.
 pub(super) struct Opened {
     pub(super) identity: NodeIdentity,
     pub(super) transport: Arc<Transport>,
@@ -99,7 +99,7 @@ pub(super) struct Opened {
     replica: Replica,
 }
 
-/// What tasks report to the server's edges while it runs.
+/// The channels on which API handlers receive updates from background tasks.
 struct Reported {
     secondary: watch::Receiver<Option<SecondaryStatus>>,
     told: watch::Receiver<Arc<ToldToAll>>,
@@ -112,7 +112,8 @@ impl Parts {
         TlsClock::new(move || wall_clock.now())
     }
 
-    /// Listens, opens the log, serves, and starts the tasks, in this order: a port that is taken leaves the data directory as it is.
+    /// Binds the listeners, opens the log, starts serving and starts the tasks, in this order. Binding comes first so
+    /// that a port conflict leaves the data directory unchanged.
     async fn run(mut self, data: Arc<DataDirectory>, identity: NodeIdentity) -> Result<Server, StartError> {
         let bound = Bound::bind(&*self.ports.network, &self.config.listen, self.ports.open_files).await?;
         let is_first = data.contents()? != Contents::Initialised(Box::new(identity.clone()));
@@ -141,7 +142,7 @@ impl Parts {
         Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
     }
 
-    /// Opens the log and the state, with this server's certificate on the connections to the others.
+    /// Opens the Raft log and the state, and sets up the peer transport with this server's certificate.
     async fn open(
         &self,
         identity: NodeIdentity,
@@ -161,20 +162,20 @@ impl Parts {
         Ok(Opened { identity, transport, clock, data, metrics, replica })
     }
 
-    /// Connections to the servers of other datacenters.
+    /// Creates the pool of connections to other datacenters.
     fn wan_channels(&self, opened: &Opened, search: &Arc<Search>) -> Arc<WanChannels> {
         let Opened { transport, clock, metrics, .. } = opened;
         let dialer = transport.wan_dialer(self.ports.network.clone(), &clock.tls(), metrics);
         Arc::new(WanChannels::new(dialer, search.clone()))
     }
 
-    /// The log, as the federation reads and writes it.
+    /// Creates the adapter through which the federation reads and writes the Raft log.
     fn log(&self, context: &Context) -> Arc<ReplicaLog> {
         let workers = self.ports.workers.clone();
         Arc::new(ReplicaLog::new(context.replica.clone(), context.presence.clone(), workers))
     }
 
-    /// What this server answers to other datacenters.
+    /// Creates the gRPC service that handles requests from other datacenters.
     fn wan_service(&self, context: &Context, log: &Arc<ReplicaLog>) -> WanService {
         let (providers, replica) = (context.providers.clone(), context.replica.clone());
         let signer = ProviderSigner { providers, replica, entropy: self.ports.entropy.clone() };
@@ -227,7 +228,7 @@ impl Parts {
         Ok(Replica::open(options, ports).await?)
     }
 
-    /// Finds out whether anything listens at an address.
+    /// Returns a probe that checks whether an address accepts connections.
     fn answers(&self) -> Answers {
         let network = self.ports.network.clone();
         Arc::new(move |address| {
@@ -236,7 +237,7 @@ impl Parts {
         })
     }
 
-    /// What the server's edges share.
+    /// Creates the state that the server's API handlers share.
     fn context(
         &self,
         opened: &Opened,
@@ -302,7 +303,7 @@ impl Parts {
             token_staleness_max: self.config.acl.token_staleness_max,
             halt_staleness_max: self.config.halt_staleness_max,
             http_names: self.config.listen.http_names.clone(),
-            // ACLs deny what no rule names.
+            // Without a configured policy, the ACL default applies, which is always deny.
             default_policy: self
                 .config
                 .default_intention_policy
@@ -316,7 +317,7 @@ impl Parts {
         })
     }
 
-    /// Where JWT-SVIDs are signed.
+    /// Creates the keys and settings for signing JWT-SVIDs.
     fn svids(&self, opened: &Opened, channels: &Arc<WanChannels>) -> SvidDesk {
         let own = (opened.identity.datacenter.clone(), opened.identity.node);
         let (replica, primary) = (opened.replica.clone(), Arc::new(ToPrimary(channels.clone())));

@@ -1,4 +1,4 @@
-//! Why a server does not start.
+//! The errors that prevent a server from starting.
 
 use std::path::PathBuf;
 
@@ -12,50 +12,49 @@ use carrack_raft::{InitializeError, OpenError};
 
 use super::listeners::ListenError;
 
-/// A server could not start.
+/// The reason why a server could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Data(#[from] DataDirectoryError),
-    /// The key store.
-    #[error("the key store of the data directory {path} cannot be opened", path = path.display())]
+    /// The key store cannot be opened.
+    #[error("cannot open the key store in the data directory {path}", path = path.display())]
     Keys {
         /// The data directory.
         path: PathBuf,
-        /// Why.
         source: KeyStoreError,
     },
-    /// The data directory belongs to a server, and this command would make another one.
+    /// The data directory already belongs to a server, but the command would create a new one.
     #[error(
-        "the data directory {path} holds server {name} of datacenter {datacenter} already: start it without {flag}",
+        "the data directory {path} already belongs to server {name} of datacenter {datacenter}: start the server without {flag}",
         path = path.display()
     )]
     HasServer {
-        /// Where it is.
+        /// The data directory.
         path: PathBuf,
-        /// Its name.
+        /// The name of the existing server.
         name: String,
-        /// Its datacenter.
+        /// The datacenter of the existing server.
         datacenter: String,
-        /// The flag that does not fit.
+        /// The flag that conflicts with the existing data.
         flag: &'static str,
     },
-    /// The configuration names another server.
+    /// The configured node name or datacenter differs from the one in the data directory.
     #[error(
         "{key} is set to `{configured}`, but the data directory has the {key} `{found}`, which cannot change: set {key} to `{found}`, or choose another data directory"
     )]
     OtherServer {
-        /// What differs.
+        /// The setting that differs.
         key: &'static str,
-        /// What is configured.
+        /// The configured value.
         configured: String,
-        /// What is stored.
+        /// The value in the data directory.
         found: String,
     },
     /// No advertised address is configured, and the log has none yet.
     #[error(
-        "this server listens on every address of its machine, and its log has no recorded address yet: set --advertise-address"
+        "this server listens on all addresses of its machine, and its log has no recorded address yet: set --advertise-address"
     )]
     NoRecordedAddress,
     /// No advertised address is configured, and the recorded one does not match the listener.
@@ -68,41 +67,38 @@ pub enum StartError {
         /// The listener's port.
         port: u16,
     },
-    /// The recovery choice is missing.
+    /// The operator chose neither a recovery recipient nor `--without-recovery`.
     #[error(
-        "a datacenter is created with `--recovery-recipient age1...`, the public key with which you can open the root key when all servers are lost, or with an explicit `--without-recovery`"
+        "to create a datacenter, pass either `--recovery-recipient age1...` or an explicit `--without-recovery`; the recipient is an age public key whose private key can decrypt the root key if all servers are lost"
     )]
     NoRecoveryChoice,
-    /// The join failed.
+    /// Joining the datacenter failed.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The primary could not be joined.
+    /// Joining the primary datacenter failed.
     #[error(transparent)]
     JoinPrimary(#[from] JoinPrimaryError),
-    /// The log or the state cannot be opened.
+    /// The Raft log or the state cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A port cannot be opened.
+    /// A listener cannot be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The log could not begin.
+    /// The Raft cluster could not be initialized.
     #[error(transparent)]
     Initialize(#[from] InitializeError),
-    /// This server's own keys or certificates.
+    /// This server's own keys or certificates cannot be used.
     #[error("this server's own keys and certificates cannot be used")]
     Own(#[source] StepError),
-    /// A datacenter of this name is there, and this server would begin a second one.
+    /// A datacenter with this name already exists, and this server would bootstrap a second one.
     #[error(
-        "{address} answers as server {server} of the datacenter `{datacenter}`, and this data directory is empty: it would begin a second CA of that \
-         name. If this server has lost its disk, run `carrack members remove` for it there, then `carrack token join`, and start this one with \
-         `--join`; for a new datacenter leave out `--server-address`"
+        "server {server} of datacenter `{datacenter}` is running at {address}, and this data directory is empty: bootstrapping would create a second CA with that name. If this server has lost its disk, run `carrack members remove` for it in that datacenter, then `carrack token join`, and start this server with `--join`. To create a new datacenter, omit `--server-address`"
     )]
     DatacenterExists {
-        /// Who answers.
+        /// The address of the existing server.
         address: String,
-        /// Its node id.
+        /// The node id of the existing server.
         server: NodeId,
-        /// Its datacenter.
         datacenter: Name,
     },
 }

@@ -1,4 +1,4 @@
-//! Everything that runs in a server beside its ports. Each task starts here, and ends when the server stops.
+//! Starts all background tasks of a server, other than its listeners. Each task runs until the server stops.
 
 use std::sync::{Arc, Mutex};
 
@@ -57,14 +57,15 @@ use super::{
     start_error::StartError,
 };
 
-/// Where tasks put what the server's edges read.
+/// The channels on which background tasks publish updates to the API handlers.
 pub(super) struct Reports {
     pub(super) secondary: watch::Sender<Option<SecondaryStatus>>,
     pub(super) told: watch::Sender<Arc<ToldToAll>>,
 }
 
 impl Parts {
-    /// Starts every reconciler. `primary`: of a datacenter that begins as a secondary.
+    /// Starts every reconciler. `primary` is the primary's record if this datacenter is about to bootstrap as a
+    /// secondary.
     pub(super) fn start_reconcilers(
         &self,
         opened: &Opened,
@@ -99,7 +100,7 @@ impl Parts {
         Ok(())
     }
 
-    /// What the leader keeps true for the datacenter, and what each server keeps true about itself.
+    /// Returns the leader's reconcilers for the datacenter, and the reconcilers that every server runs for itself.
     fn reconcilers(&self, opened: &Opened, context: &Context, beginning: Option<Beginning>) -> Vec<Arc<dyn Task>> {
         let (Opened { identity, transport, .. }, Context { replica, builtin, .. }) = (opened, context);
         let (entropy, keys) = (self.ports.entropy.clone(), self.keys.clone());
@@ -164,7 +165,8 @@ impl Parts {
         ]
     }
 
-    /// Has the primary admit this datacenter; `None` once it has, when the server has deleted the federation token.
+    /// Returns the task that joins this datacenter to the primary. Returns `None` if no federation token is stored,
+    /// which is the case once the join has succeeded.
     fn join_primary_task(&self, clock: &TlsClock) -> Result<Option<Arc<dyn Task>>, StartError> {
         let token = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))?;
         let (keys, network, clock) = (self.keys.clone(), self.ports.network.clone(), clock.clone());
@@ -191,7 +193,8 @@ impl Parts {
     }
 }
 
-/// Starts the streams: from the primary, to agents and to other servers, and the metrics that are read from time to time.
+/// Starts the long-running tasks that are not reconcilers: replication from the primary, streams to agents and other
+/// servers, and the periodic metrics refresh.
 pub(super) fn start_streams(
     context: &Arc<Context>,
     (log, channels): (Arc<ReplicaLog>, Arc<WanChannels>),

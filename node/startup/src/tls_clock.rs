@@ -1,12 +1,12 @@
-//! The time by which a server judges its peers' certificates, from before its log is open.
+//! The clock that a server uses to validate its peers' certificates. It also works before the Raft log is open.
 
 use std::sync::{Arc, OnceLock};
 
 use carrack_base::tls::clock::TlsClock;
 use carrack_raft::{Replica, ports::WallClock};
 
-/// The log's time, or the machine's where that is ahead. A server that was off for long has an old log time until it reaches the others,
-/// and must not refuse their newer certificates before that.
+/// A clock that returns the later of cluster time and the machine's time. A server that was down for a long time has an
+/// outdated cluster time until it reaches its peers, and must not reject their newer certificates before then.
 #[derive(Clone)]
 pub(super) struct LateClock {
     wall_clock: Arc<dyn WallClock>,
@@ -18,9 +18,9 @@ impl LateClock {
         Self { wall_clock, replica: Arc::default() }
     }
 
-    /// Reads the log's time from now on.
+    /// Makes the clock also use the cluster time of `replica`.
     pub(super) fn follow(&self, replica: Replica) {
-        // A second call would mean a second server in one: the first replica stays.
+        // A server has only one replica, so a second call is ignored.
         drop(self.replica.set(replica));
     }
 

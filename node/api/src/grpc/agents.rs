@@ -1,4 +1,5 @@
-//! `Agents`: an agent is admitted with its token, gets its own certificates, and follows what concerns its workloads.
+//! The `Agents` gRPC service. An agent joins with a token, gets its own certificates, and subscribes to the state that
+//! its workloads need.
 
 mod readable_intentions;
 mod stream;
@@ -45,13 +46,13 @@ use crate::{
     rpcs::{Answers, rpcs},
 };
 
-/// How long an agent's stream waits for the record of its feature level.
+/// How long opening an agent's stream waits for the agent's feature level to be committed.
 const RECORDED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The slot of an agent's own certificate among its leaves.
+/// The slot that distinguishes an agent's own certificate from the leaves that it holds for workloads.
 const OWN_SLOT: &str = "agent";
 
-/// The service on one server.
+/// The implementation of the `Agents` gRPC service.
 pub(super) struct Agents {
     context: Arc<Context>,
     edge: Arc<Edge>,
@@ -63,14 +64,14 @@ impl Agents {
         Self { context, edge, look_ups: Arc::new(Semaphore::new(LOOK_UPS_MAX)) }
     }
 
-    /// Refuses an unknown token before anything is verified or written for it.
+    /// Rejects an unknown token before the server verifies or commits anything for the request.
     async fn authenticate(&self, secret: &[u8]) -> Result<(), Status> {
         let deadline = Instant::now() + PROPOSE_WITHIN;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         match read.state.agent_token(&agent_secret_digest(secret)) {
             Some(_) => Ok(()),
-            None => Err(rejected(&Rejection::AgentTokenRefused { reason: "it is unknown or has ended".into() })),
+            None => Err(rejected(&Rejection::AgentTokenRefused { reason: "it is unknown or has expired".into() })),
         }
     }
 
@@ -78,12 +79,13 @@ impl Agents {
         let deadline = Instant::now() + PROPOSE_WITHIN;
         let proposed = self.context.replica.propose(command, deadline).await.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
-            error => Status::unavailable(format!("{error}; the same request may be repeated")),
+            error => Status::unavailable(format!("{error}; it is safe to retry the request")),
         })?;
         let index = proposed.index;
         match proposed.outcome.accepted() {
             Ok(Outcome::Done) => {
-                // The certificate is judged by this server's own state first.
+                // Wait until the entry is applied locally, because the certificate request is first checked against the
+                // local state.
                 self.context.replica.wait_index(index, deadline).await;
                 Ok(())
             }
@@ -95,7 +97,8 @@ impl Agents {
         }
     }
 
-    /// Records what an agent reads: once after each of its upgrades. What is not recorded now is told again with its next stream.
+    /// Records the highest feature level that an agent supports. This commits once after each upgrade of the agent.
+    /// After a failure, the agent's next stream tries again.
     async fn record_level(&self, agent: &Agent, reads: FeatureLevel) {
         let news = self.context.replica.state().state.news_of_reader(Reader::Agent(agent.public_key), reads);
         let Some(command) = news else { return };
@@ -104,11 +107,11 @@ impl Agents {
             .map_err(|error| error.to_string())
             .and_then(|proposed| proposed.outcome.accepted().map_err(|rejection| rejection.to_string()));
         if let Err(reason) = outcome {
-            log::info!(agent = %agent.node, %reads, %reason, "the feature level of an agent is not recorded");
+            log::info!(agent = %agent.node, %reads, %reason, "cannot record the feature level of an agent");
         }
     }
 
-    /// The agent's next certificate: recorded, and only then answered.
+    /// Issues the agent's own certificate. The certificate is returned only after its record is committed.
     async fn certify(&self, node: &Name, csr: Vec<u8>) -> Result<Response<OwnCertificate>, Status> {
         let granted = Granted::Agent(node.clone());
         let (keeper, slot) = (Keeper::Agent(node.clone()), Some(OWN_SLOT.to_owned()));
@@ -120,7 +123,7 @@ impl Agents {
         let issued = issued.map_err(status)?;
         let state = &self.context.replica.state().state;
         let told = bundle(state, self.context.default_policy)
-            .ok_or_else(|| Status::unavailable("this datacenter has not begun"))?;
+            .ok_or_else(|| Status::unavailable("this datacenter is not bootstrapped yet"))?;
         Ok(Response::new(OwnCertificate {
             certificate: issued.certificate.as_bytes().to_vec().into(),
             chain: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
@@ -130,17 +133,18 @@ impl Agents {
     }
 }
 
-/// The number of the agent's process; 0: it says none, as former releases do.
+/// Returns the random id that the agent's process chose at startup. Returns 0 if the agent sends none, as older
+/// releases do.
 pub(super) fn process_of(metadata: &MetadataMap) -> u64 {
     let said = metadata.get(PROCESS_KEY).and_then(|value| value.to_str().ok());
     said.and_then(|said| u64::from_str_radix(said, 16).ok()).unwrap_or_default()
 }
 
-/// The agent whose key the connection has shown.
+/// Returns the agent whose key the client presented in the TLS handshake.
 pub(super) fn agent_of<T>(request: &Request<T>, context: &Context) -> Result<Arc<Agent>, Status> {
     let peer = request.extensions().get::<PeerIdentity>();
     let shown = peer.and_then(|peer| peer.agent_key);
-    let shown = shown.ok_or_else(|| Status::unauthenticated("the connection shows no agent's certificate"))?;
+    let shown = shown.ok_or_else(|| Status::unauthenticated("the client did not present an agent certificate"))?;
     let state = &context.replica.state().state;
     let agent = state.agent_of_key(&shown);
     peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.place.keep());
@@ -152,26 +156,22 @@ pub(super) fn agent_of<T>(request: &Request<T>, context: &Context) -> Result<Arc
     })
 }
 
-/// What is told an agent whose name another one has.
+/// Returns the error message for an agent whose name another host has taken.
 fn replaced_by(other: &Agent, context: &Context) -> String {
     let (node, joined_at) = (&other.node, other.joined_at);
     let from = address_of(other, context).map_or_else(String::new, |address| format!(", from {address}"));
     format!(
-        "another host has joined as `{node}` at {joined_at}{from}, and each host needs a name of its own: make a token for this one with \
-         `carrack token agent --node <another name>`, and start the agent with `--join` and an empty data directory. If it was this host that \
-         joined anew, this data directory is the old one"
+        "another host has joined as `{node}` at {joined_at}{from}, and each host needs a unique name: create a token for this host with `carrack token agent --node <another name>`, and start the agent with `--join` and an empty data directory. If it was this host that joined again, this agent is using its old data directory"
     )
 }
 
-/// Where an agent connects from, if it holds a stream of this server's.
+/// Returns the IP address of an agent that has a stream open to this server.
 fn address_of(agent: &Agent, context: &Context) -> Option<IpAddr> {
     context.agents.by_key().get(&agent.public_key).map(|connected| connected.address.ip())
 }
 
-/// What is told an agent that was removed.
-const NOT_AN_AGENT: &str = "this key is no agent's: it was removed, or its host has joined anew; \
-     make another token with `carrack token agent`, and start the agent with `--join` and an empty data directory. \
-     An agent that uses `--login` only needs a restart";
+/// The error message for an agent that was removed.
+const NOT_AN_AGENT: &str = "this key does not belong to a registered agent: it was removed, or its host has joined again; create a new token with `carrack token agent`, and start the agent with `--join` and an empty data directory. An agent that uses `--login` only needs a restart";
 
 impl agents_server::Agents for Agents {
     type FollowStream = Answers<FollowResponse>;
@@ -198,7 +198,7 @@ impl Agents {
         let own = self.own_identity(&node);
         if *verified.identity() != own {
             return Err(Status::invalid_argument(format!(
-                "the request is for `{}`, not for `{own}`",
+                "the CSR is for `{}`, not for `{own}`",
                 verified.identity()
             )));
         }
@@ -207,11 +207,11 @@ impl Agents {
         let former = former.filter(|former| former.public_key != public_key);
         let connected = former.and_then(|former| address_of(&former, &self.context));
         self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }).await?;
-        log::info!(%node, "an agent joins");
+        log::info!(%node, "an agent joined");
         if let Some(former) = connected {
             log::error!(
                 %node, from = from.map(log::display), %former,
-                "an agent has joined under the name of one that runs: that one serves nothing more; each host needs a name of its own"
+                "an agent has joined under the name of a running agent, which can no longer serve requests; each host needs a unique name"
             );
         }
         self.certify(&node, csr.to_vec()).await
@@ -251,9 +251,9 @@ impl Agents {
         let seen =
             traffic_from_wire(request.into_inner()).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if seen.len() > FLOWS_AT_ONCE_MAX || seen.iter().any(|seen| seen.decider.len() > DECIDER_BYTES_MAX) {
-            return Err(Status::invalid_argument(format!("a report has at most {FLOWS_AT_ONCE_MAX} pairs")));
+            return Err(Status::invalid_argument(format!("a traffic report may contain at most {FLOWS_AT_ONCE_MAX} service pairs")));
         }
-        log::debug!(agent = %agent.node, pairs = seen.len(), "an agent reports who talks to whom");
+        log::debug!(agent = %agent.node, pairs = seen.len(), "received a traffic report from an agent");
         seen.into_iter().for_each(|seen| self.context.traffic.add(seen));
         Ok(Response::new(Nothing {}))
     }
@@ -269,17 +269,18 @@ impl Agents {
         let reads = level_from_wire(reads.unwrap_or_default());
         self.record_level(&agent, reads).await;
         let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
-        let address = address.ok_or_else(|| Status::internal("the connection has no address"))?;
+        let address = address.ok_or_else(|| Status::internal("the connection has no peer address"))?;
         let (key, agents) = (agent.public_key, &self.context.agents);
         let presence = agents.enter(key, &agent.node, address, process_of(request.metadata()));
-        // Its first leaf must not take the place of another process's.
+        // Wait for the other servers to report any cloned agent with this key, so that this process's first leaf does
+        // not supersede the clone's leaf.
         agents.introduced(&key).await;
         let follower = stream::Follower::new(self.context.clone(), self.look_ups.clone(), (agent, presence), reads);
         let applied = self.context.replica.state();
         let time = applied.state.clock().by_clocks(applied.log_time());
         let stream: Answers<FollowResponse> = Box::pin(follower.run(request.into_inner()));
         let mut response = Response::new(stream);
-        // In the place of this server's own clock, which may be the wrong one.
+        // Send the time that the servers agree on, because this server's own clock may be wrong.
         if let Some(date) = http_date::write(time).and_then(|date| date.parse().ok()) {
             response.metadata_mut().insert(http_date::HEADER, date);
         }

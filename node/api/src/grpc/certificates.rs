@@ -1,4 +1,4 @@
-//! `Certificates`: a token and a CSR in, a recorded leaf out.
+//! The `Certificates` gRPC service, which issues a leaf for a token and a CSR.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,12 +25,13 @@ use tonic::{
 use super::agents::process_of;
 use crate::{http::request::parameters::parse_uuid, rpcs::rpcs};
 
-/// The most tokens at a time that are looked for at the leader: strangers with random UUIDs cost a round trip each.
+/// The maximum number of concurrent token lookups at the leader. An unauthenticated client can cause a round trip with
+/// each random UUID.
 pub(super) const LOOK_UPS_MAX: usize = 64;
-/// How long a token that this server does not know may be looked for at the leader.
+/// Timeout for looking up an unknown token at the leader.
 pub(super) const LOOK_UP_WITHIN: Duration = Duration::from_secs(2);
 
-/// The service on one server.
+/// The implementation of the `Certificates` gRPC service.
 pub(super) struct Certificates {
     context: Arc<Context>,
     look_ups: Semaphore,
@@ -41,12 +42,12 @@ impl Certificates {
         Self { context, look_ups: Semaphore::new(LOOK_UPS_MAX) }
     }
 
-    /// The caller's token. One that this server has not applied yet is looked for in the committed state: whoever was given
-    /// a token may use it on every server at once.
+    /// Returns the caller's token. A token that is missing locally is looked up with a linearizable read, because a new
+    /// token must work on every server immediately.
     async fn authenticate(&self, metadata: &MetadataMap) -> Result<Arc<Token>, Status> {
         let secret = secret_of(metadata).ok_or_else(|| {
             Status::unauthenticated(format!(
-                "{PERMISSION_DENIED}a token is needed, in the metadata `x-consul-token` or `authorization: Bearer`"
+                "{PERMISSION_DENIED}a token is required in the metadata `x-consul-token` or `authorization: Bearer`"
             ))
         })?;
         let unknown = || status(IssueError::token_not_found());
@@ -61,20 +62,21 @@ impl Certificates {
         let _place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
         let read = replica.read_linearizable(Instant::now() + LOOK_UP_WITHIN).await;
         let read = read.map_err(|error| {
-            Status::unavailable(format!("this server cannot find out whether the token exists: {}", chain_of(&error)))
+            Status::unavailable(format!("this server cannot determine whether the token exists: {}", chain_of(&error)))
         })?;
         token_in(&read).ok_or_else(unknown)
     }
 }
 
 impl Certificates {
-    /// The agent that asks for a workload of its host, if it is one.
+    /// Returns the agent if the caller is an agent that requests a leaf for a workload on its host.
     fn agent_of<T>(&self, request: &Request<T>) -> Option<Arc<Agent>> {
         let shown = request.extensions().get::<PeerIdentity>()?.agent_key?;
         self.context.replica.state().state.agent_of_key(&shown).cloned()
     }
 
-    /// The slot of a leaf. Where two processes have one agent's key, the leaf of one does not take the place of the other's.
+    /// Returns the slot of a leaf. If cloned agents share one key, the process id is appended, so that their leaves do
+    /// not supersede each other.
     fn slot(&self, asked: String, agent: Option<&Agent>, process: u64) -> Option<String> {
         let has_twin = agent.is_some_and(|agent| self.context.agents.has_twin(&agent.public_key));
         let slot = if has_twin { format!("{asked}/{process:x}") } else { asked };
@@ -123,13 +125,13 @@ impl Certificates {
     }
 }
 
-/// A refusal with its code for programs beside gRPC's, as HTTP has it.
+/// Adds carrack's machine-readable error code to the status metadata, as the HTTP API does in a header.
 fn coded(mut status: Status, code: &'static str) -> Status {
     status.metadata_mut().insert(ERROR_CODE, MetadataValue::from_static(code));
     status
 }
 
-/// The one place where the desk's refusals become gRPC's.
+/// Converts an issuance error into a gRPC status.
 pub(super) fn status(error: IssueError) -> Status {
     let text = error.to_string();
     match error {
@@ -146,7 +148,7 @@ pub(super) fn status(error: IssueError) -> Status {
         }
         IssueError::RateLimited { .. } | IssueError::ShareUsed(_) => Status::resource_exhausted(text),
         IssueError::Halted => Status::failed_precondition(text),
-        // Unlike the end of a halt nobody need decide on it: whoever asks may ask again.
+        // Unlike a halt, this resolves without an operator, so use a status that clients retry.
         IssueError::HaltUnknown(_) => coded(Status::unavailable(text), HALT_UNKNOWN),
         IssueError::NoRoom(_) => coded(Status::unavailable(text), NO_ROOM),
         IssueError::Unavailable(_) | IssueError::IssuerRefused(_) | IssueError::OutcomeUnknown => {

@@ -1,5 +1,5 @@
-//! `Cluster`: a server with a join token is admitted, and waits here for its first certificate; one that finds no other is told where they
-//! are.
+//! The `Cluster` gRPC service. It admits a server that has a join token and returns that server's first certificate. It
+//! also serves peer addresses to a server that cannot reach its peers, and status reports.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,10 +27,10 @@ use tonic::{Request, Response, Status};
 
 use crate::rpcs::rpcs;
 
-/// How long a joiner waits for the leader to sign its certificate.
+/// How long a join waits for the leader to sign the new server's certificate.
 const SIGNED_WITHIN: Duration = Duration::from_secs(30);
 
-/// The service on one server.
+/// The implementation of the `Cluster` gRPC service.
 pub(super) struct Cluster {
     context: Arc<Context>,
 }
@@ -40,14 +40,14 @@ impl Cluster {
         Self { context }
     }
 
-    /// Refuses an unknown token before anything is verified or written for it.
+    /// Rejects an unknown token before the server verifies or commits anything for the request.
     async fn authenticate(&self, secret: &[u8]) -> Result<(), Status> {
         let deadline = Instant::now() + PROPOSE_WITHIN;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         match read.state.join_token(&join_secret_digest(secret)) {
             Some(_) => Ok(()),
-            None => Err(rejected(&Rejection::JoinTokenRefused { reason: "it is unknown or has ended".into() })),
+            None => Err(rejected(&Rejection::JoinTokenRefused { reason: "it is unknown or has expired".into() })),
         }
     }
 
@@ -56,7 +56,7 @@ impl Cluster {
         let proposed = self.context.replica.propose(Command::AdmitServer(Box::new(server)), deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
-            error => Status::unavailable(format!("{error}; the same join may be repeated")),
+            error => Status::unavailable(format!("{error}; it is safe to retry the join")),
         })?;
         match proposed.outcome.accepted() {
             Ok(Outcome::Admitted { node }) => Ok(node),
@@ -79,7 +79,7 @@ impl Cluster {
             let waited = self.context.replica.wait_for(WatchKey::Members, after, deadline).await;
             waited.map_err(|error| Status::resource_exhausted(error.to_string()))?;
             if Instant::now() >= deadline {
-                let reason = "the leader has not signed the certificate yet: repeat the same join";
+                let reason = "the leader has not signed the certificate yet: retry the join with the same token";
                 return Err(Status::unavailable(reason));
             }
         }
@@ -118,7 +118,7 @@ impl Cluster {
         let server = verified(&request)?;
         let name = server.name.clone();
         let node = self.admit(server).await?;
-        log::info!(%node, %name, "a server joins");
+        log::info!(%node, %name, "a server joined");
         Ok(Response::new(self.wait_for_certificate(node).await?))
     }
 }
@@ -141,7 +141,7 @@ fn verified(request: &JoinRequest) -> Result<AdmitServer, Status> {
     })
 }
 
-/// The answer, once the certificate is in the state.
+/// Returns the join response, or `None` until the server's certificate is in the state.
 fn response(state: &State, node: NodeId) -> Option<JoinResponse> {
     let cluster = state.cluster()?;
     let certificate = &state.member(node)?.certificate.as_ref()?.certificate;

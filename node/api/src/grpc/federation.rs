@@ -1,4 +1,5 @@
-//! `Federation`: a datacenter with a federation token learns who the primary is, and is admitted once it has begun.
+//! The `Federation` gRPC service. A new datacenter with a federation token first fetches the primary's identity, and is
+//! admitted after it has bootstrapped.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use crate::rpcs::rpcs;
 
-/// The service on one server.
+/// The implementation of the `Federation` gRPC service.
 pub(super) struct Federation {
     context: Arc<Context>,
 }
@@ -31,17 +32,17 @@ impl Federation {
         Self { context }
     }
 
-    /// Refuses an unknown token before anything is verified or written for it.
+    /// Rejects an unknown token before the server verifies or commits anything for the request.
     async fn authenticate(&self, secret: &[u8], datacenter: &str) -> Result<State, Status> {
         let deadline = Instant::now() + PROPOSE_WITHIN;
         let read = self.context.replica.read_linearizable(deadline).await;
         let state = read.map_err(|error| Status::unavailable(error.to_string()))?.state.clone();
         let refused = |reason: String| Err(rejected(&Rejection::FederationTokenRefused { reason }));
         match state.federation_token(&federation_secret_digest(secret)) {
-            None => refused("it is unknown or has ended".into()),
+            None => refused("it is unknown or has expired".into()),
             Some(token) if token.datacenter.as_str() != datacenter => {
                 let wanted = &token.datacenter;
-                refused(format!("it is for the datacenter `{wanted}`, not for `{}`", Given::new(datacenter)))
+                refused(format!("it is for datacenter `{wanted}`, not for `{}`", Given::new(datacenter)))
             }
             Some(_) => Ok(state),
         }
@@ -62,11 +63,12 @@ impl Federation {
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         let token = state.federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
-            // A datacenter that has joined does not ask: whoever asks now is another one, and learns nothing of the first.
-            let reason = "it was used already, by another cluster".into();
+            // A datacenter that has joined does not send this request. The caller is therefore a different cluster, and
+            // must learn nothing about the first one.
+            let reason = "it was already used by another cluster".into();
             return Err(rejected(&Rejection::FederationTokenRefused { reason }));
         }
-        let own = state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter has not begun"))?;
+        let own = state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not bootstrapped yet"))?;
         Ok(Response::new(WelcomeResponse {
             primary: own.name.to_string(),
             cluster_id: uuid_to_wire(own.cluster),
@@ -85,7 +87,7 @@ impl Federation {
         let proposed = self.context.replica.propose(Command::AdmitDatacenter(Box::new(admit)), deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
-            error => Status::unavailable(format!("{error}; the same join may be repeated")),
+            error => Status::unavailable(format!("{error}; it is safe to retry the join")),
         })?;
         proposed.outcome.accepted().map_err(|rejection| rejected(&rejection))?;
         log::info!(datacenter = %name, "a datacenter has joined");

@@ -1,5 +1,5 @@
-//! What clients of a host ask its agent, and the agent does not know: a server answers as its own HTTPS port does. The client's own token is
-//! in the request, and is checked here; that an agent has sent it gives no right.
+//! Serves the HTTP requests that agents forward because they cannot handle them locally. The server responds as it does
+//! on its HTTPS listener. Only the client's own token authorizes a request: the forwarding agent adds no permissions.
 
 use std::sync::Arc;
 
@@ -23,10 +23,11 @@ use crate::{
     rpcs::{Answers, rpcs},
 };
 
-/// The most requests of all agents at once. Each may be a query that waits for minutes, and takes about 10 KiB.
+/// The maximum number of concurrent forwarded requests from all agents. Each may be a blocking query that lasts
+/// minutes, and uses about 10 KiB.
 const CALLS_MAX: usize = 16_384;
 
-/// The service on one server.
+/// The implementation of the `Calls` gRPC service for agents.
 pub(super) struct Calls {
     edge: Arc<Edge>,
     router: Router,
@@ -59,9 +60,10 @@ impl Calls {
         let (edge, router, mut stopped) = (self.edge.clone(), self.router.clone(), self.stopped.clone());
         Ok(Response::new(Box::pin(stream! {
             let _place = place;
-            // As on the HTTP ports: what is under way has a moment, and a query that waits for a change is cut off.
+            // As on the HTTP listeners, in-flight requests get a grace period at shutdown, and blocking queries are
+            // then aborted.
             let cut_off = async {
-                // An error means that the server itself is gone: that is an end too.
+                // An error means that the server was dropped, which also counts as a stop.
                 drop(stopped.wait_for(|stopped| *stopped).await);
                 sleep(DRAIN_WITHIN).await;
             };
@@ -69,7 +71,7 @@ impl Calls {
                 answered = answer_forwarded(&edge, &router, forwarded) => {
                     yield Ok(called_to_wire(&response_to_wire(answered)));
                 }
-                () = cut_off => yield Err(Status::unavailable("this server stops")),
+                () = cut_off => yield Err(Status::unavailable("this server is shutting down")),
             }
         })))
     }

@@ -1,5 +1,5 @@
-//! What an agent answers the workloads of its host, from memory: the routes of Consul's agent, in the shapes and with the checks of a
-//! server's.
+//! The agent's HTTP API for the workloads on its host. It serves Consul's agent routes from memory, with the same
+//! response formats and checks as a server.
 
 mod authorize;
 mod cache;
@@ -52,42 +52,43 @@ use super::{
     unsupported,
 };
 
-/// How long a token that is not known here may take to be judged by a server.
+/// Timeout for fetching a token's permissions or other uncached data from a server.
 const RIGHTS_WITHIN: Duration = Duration::from_secs(5);
 
-/// What an agent answers from.
+/// The state that the agent's API handlers share.
 pub struct HostEdge {
     pub identity: AgentIdentity,
-    /// Where it listens.
+    /// The address of the HTTP listener.
     pub address: SocketAddr,
     pub followed: Arc<Followed>,
     pub leaves: Arc<LeafCache>,
     pub metrics: Arc<Metrics>,
     pub entropy: Arc<dyn Entropy>,
-    /// The way to the servers, for what is not known here.
+    /// The connection to the servers, for requests that the agent cannot serve from memory.
     pub link: Arc<Link>,
     pub forwarding: Forwarding,
-    /// Names of this machine, beside the agent's own.
+    /// Additional host names that clients without a token may use in the HTTP `Host` header.
     pub http_names: Vec<String>,
-    /// How long it answers by what it knows while no server is heard; `None`: always.
+    /// How long the agent serves cached data after its last contact with a server. `None` means no limit.
     pub staleness_max: Option<Duration>,
-    /// What it has decided, until a server has heard of it.
+    /// The authorization decisions that have not been reported to a server yet.
     pub traffic: Traffic,
 }
 
 impl HostEdge {
-    /// Why nothing is answered by what is known, if no server was heard for longer than that may be.
+    /// Returns an error message if the last contact with a server is older than `staleness_max`, so that cached data
+    /// must not be served.
     pub(crate) fn too_stale(&self) -> Option<String> {
         let most = self.staleness_max.filter(|most| self.followed.staleness() > *most)?;
-        let trouble = self.followed.heard().trouble.unwrap_or_else(|| "they are silent".into());
+        let trouble = self.followed.heard().trouble.unwrap_or_else(|| "the servers are not responding".into());
         Some(format!(
-            "no server was heard for longer than staleness_max ({}), and what this agent knows may have changed; the servers: {trouble}",
+            "this agent has had no contact with a server for longer than staleness_max ({}), so its cached data may be outdated; last error: {trouble}",
             duration::format(most)
         ))
     }
 }
 
-/// A request that was admitted to its route.
+/// A request to the agent's API that has passed the route's initial checks.
 pub struct HostCall {
     edge: Arc<HostEdge>,
     parameters: Parameters,
@@ -97,12 +98,13 @@ pub struct HostCall {
 }
 
 pub(crate) type Handler = fn(HostCall) -> BoxFuture<'static, Result<Response, HttpError>>;
-/// The methods of a path, and what answers them.
+/// A route's methods, path and handler.
 pub(crate) type Route = (&'static [Method], &'static str, Handler);
 
-/// Every route. Whatever needs a token asks `HostCall::rights` for it; the others are public, as on a server.
+/// All routes that the agent serves itself. Each handler that needs a token checks it. The other routes are public, as
+/// on a server.
 pub static ROUTES: &[Route] = &[
-    // PUT is py-consul's method for it.
+    // py-consul uses PUT for this route.
     (&[Method::POST, Method::PUT], "/v1/agent/connect/authorize", |call| Box::pin(authorize::answer(call))),
     (&[Method::GET], "/v1/agent/connect/ca/roots", |call| Box::pin(roots::read(call))),
     (&[Method::GET], "/v1/connect/ca/roots", |call| Box::pin(roots::read(call))),
@@ -115,7 +117,7 @@ pub static ROUTES: &[Route] = &[
     (&[Method::GET], "/readyz", |call| Box::pin(health::ready(call))),
 ];
 
-/// The routes of an agent's listener.
+/// Returns the router for the agent's HTTP listener.
 pub fn router(edge: &Arc<HostEdge>) -> axum::Router {
     let mut router = axum::Router::new();
     for route in ROUTES {
@@ -148,7 +150,8 @@ async fn respond(edge: Arc<HostEdge>, route: Option<&'static Route>, request: Re
     response
 }
 
-/// Whether `?dc=` names another datacenter. An invalid query counts as local: `enter` reports what is wrong with it.
+/// Returns whether `?dc=` names another datacenter. An invalid query counts as local, so that [`enter`] reports the
+/// error.
 fn is_for_other_datacenter(edge: &HostEdge, request: &Request) -> bool {
     // Skips parsing for the usual request of a proxy.
     request.uri().query().is_some()
@@ -168,7 +171,7 @@ async fn answer(edge: Arc<HostEdge>, route: &Route, mut request: Request) -> Res
     handler(HostCall { edge, parameters, variable, body, place }).await
 }
 
-/// Everything that is looked at before the body.
+/// Runs all checks that do not need the request body. Returns the path variable and the request parameters.
 async fn enter(
     edge: &HostEdge,
     (methods, ..): &Route,
@@ -176,7 +179,7 @@ async fn enter(
 ) -> Result<(Option<String>, Parameters), HttpError> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
     if !peer.is_some_and(is_loopback) {
-        return Err(HttpError::PermissionDenied("an agent serves clients on its own machine alone".into()));
+        return Err(HttpError::PermissionDenied("an agent serves only clients on its own machine".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
     if !methods.contains(request.method()) {
@@ -192,14 +195,14 @@ async fn enter(
     }
     if let Some(datacenter) = &parameters.other_datacenter {
         return Err(HttpError::BadRequest(format!(
-            "`dc` names the datacenter `{}`, but this is about the machine that is asked: ask a server or agent there",
+            "`dc` names the datacenter `{}`, but this route describes the machine that receives the request: send the request to a server or agent in that datacenter",
             Given::new(datacenter)
         )));
     }
     Ok((variable, parameters))
 }
 
-/// What is not known here, as HTTP has it.
+/// Converts a failed lookup in the agent's cache into an HTTP error.
 fn of_unknown(error: UnknownError) -> HttpError {
     match error {
         UnknownError::Nobody => HttpError::AclNotFound,
@@ -209,7 +212,8 @@ fn of_unknown(error: UnknownError) -> HttpError {
 }
 
 impl HostCall {
-    /// Refuses to answer while what is known here may be of before the agent started or slept, or staler than the request takes.
+    /// Fails if the cached data may predate the agent's start or a suspension, or is staler than the agent or the
+    /// request allows.
     fn fresh(&self) -> Result<(), HttpError> {
         let followed = &self.edge.followed;
         if let Some(reason) = followed.not_fresh() {
@@ -219,12 +223,12 @@ impl HostCall {
             return Err(HttpError::Unavailable(reason));
         }
         self.parameters.take_staleness(followed.staleness(), || {
-            let trouble = followed.heard().trouble.unwrap_or_else(|| "they are silent".into());
-            format!("no server is heard: {trouble}")
+            let trouble = followed.heard().trouble.unwrap_or_else(|| "the servers are not responding".into());
+            format!("this agent has no contact with a server: {trouble}")
         })
     }
 
-    /// What the caller's token may do.
+    /// Returns the permissions of the caller's token.
     async fn rights(&self) -> Result<Arc<RightsTold>, HttpError> {
         self.fresh()?;
         let secret = self
@@ -238,13 +242,13 @@ impl HostCall {
         Ok(rights)
     }
 
-    /// Authenticates the caller, and returns the namespace that the request names, or else the token's.
+    /// Authenticates the caller, and returns the namespace that the request names, or else the token's namespace.
     async fn namespace(&self) -> Result<Name, HttpError> {
         let rights = self.rights().await?;
         Ok(self.parameters.single_namespace()?.unwrap_or(&rights.namespace).clone())
     }
 
-    /// Ends when what the caller's token may do is told anew.
+    /// Waits until a server sends an update of the caller's permissions.
     async fn rights_change(&self) {
         match self.parameters.secret.as_ref().and_then(|secret| secret.as_uuid()) {
             Some(secret) => self.edge.followed.rights_change(secret).await,
@@ -252,30 +256,32 @@ impl HostCall {
         }
     }
 
-    /// How long this request may wait, with its jitter.
+    /// Returns how long this request may block, including jitter.
     fn wait(&self) -> Duration {
         self.parameters.waits_with_jitter(&*self.edge.entropy)
     }
 
-    /// How stale an answer may be, as Consul's agents say it: for how long no server was heard.
+    /// Returns the time since the last contact with a server, which is reported as the response's age, as Consul agents
+    /// do.
     fn age(&self) -> Duration {
         self.edge.followed.staleness()
     }
 
-    /// The same for what a server would have been asked: it follows one that has a leader, or knows of none.
+    /// Returns the freshness headers for a route that Consul would forward to a server. The leader counts as known
+    /// while the agent has a stream to a server, because a server without a leader closes its streams.
     fn freshness(&self) -> Freshness {
         let is_leader_known = self.edge.followed.heard().server.is_some();
         Freshness { consistency: Consistency::Stale, is_leader_known, last_contact: self.age() }
     }
 
-    /// Refuses whose token lacks one of these; gives what it may do.
+    /// Checks that the caller's token has all of `needs`, and returns its permissions.
     async fn expect(&self, needs: &[Need<'_>]) -> Result<Arc<RightsTold>, HttpError> {
         let rights = self.rights().await?;
         needs.iter().try_for_each(|need| need.check(rights.accessor, &rights.authorizer))?;
         Ok(rights)
     }
 
-    /// Refuses who may not read this agent.
+    /// Checks that the caller's token has `agent:read` on this agent.
     async fn expect_agent_read(&self) -> Result<(), HttpError> {
         self.expect(&[Need::AgentRead(&self.edge.identity.node)]).await.map(drop)
     }

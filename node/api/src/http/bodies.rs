@@ -1,5 +1,5 @@
-//! JSON response bodies that the server writes and the command line reads. A field that the command line can do without has a
-//! default, so that it also reads the responses of older and newer servers.
+//! JSON response bodies that the server writes and the CLI reads. Fields that the CLI does not require have defaults,
+//! so that it can also read the responses of older and newer servers.
 
 pub mod ca;
 pub mod federation;

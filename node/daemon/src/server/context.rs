@@ -1,4 +1,4 @@
-//! What the edges of one server share.
+//! The state and services that the HTTP and gRPC handlers of one server share.
 
 use std::{
     sync::{
@@ -44,113 +44,110 @@ use super::{
     reconciler::Troubles,
 };
 
-/// Who this server is.
+/// The identity of this server and of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerIdentityInfo {
-    /// The cluster's id.
     pub cluster: Uuid,
-    /// The datacenter.
     pub datacenter: Name,
-    /// The name space of every identity.
+    /// The SPIFFE trust domain of all identities.
     pub trust_domain: TrustDomain,
-    /// This server's id.
     pub node: NodeId,
-    /// This server's name.
     pub name: Name,
 }
 
-/// What the edges of one server share.
+/// The state and services that the HTTP and gRPC handlers of one server share.
 pub struct Context {
-    /// The replicated state, and the way to change it.
+    /// The handle for reading the replicated state and proposing commands.
     pub replica: Replica,
-    /// Random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// Makes the keys of leaves that this server keeps for local clients.
+    /// Generates the private keys of the leaves that this server caches for local clients.
     pub key_maker: Arc<dyn KeyMaker>,
-    /// The `builtin` CA provider: takes a root that an operator brings.
+    /// The `builtin` CA provider, which also imports a root that an operator supplies.
     pub builtin: Arc<BuiltinProvider>,
-    /// Kubernetes, where logins are of its workloads.
+    /// The Kubernetes client that verifies logins of Kubernetes workloads.
     pub kubernetes: Arc<Kubernetes>,
-    /// All CA providers.
     pub providers: Providers,
-    /// Where Linkerd's proxies get their certificates here; `None`: they do not.
+    /// The settings and certificate of the Linkerd identity listener. `None` if that listener is disabled.
     pub linkerd: Option<Arc<Linkerd>>,
-    /// What is counted.
     pub metrics: Arc<Metrics>,
-    /// Where leaves are issued.
+    /// The service that issues leaf certificates.
     pub desk: Arc<IssuingDesk>,
-    /// Where JWT-SVIDs are signed.
+    /// The keys and the issuer URL for signing JWT-SVIDs.
     pub svids: SvidDesk,
-    /// Why bundles of other trust domains are not renewed.
+    /// The result of the last fetch of each federated trust domain's bundle.
     pub bundle_troubles: Arc<BundleTroubles>,
-    /// What the listener with the bundle shows; `None`: there is none.
+    /// The certificate of the SPIFFE bundle endpoint. `None` if that listener is disabled.
     pub bundle_leaf: Option<Arc<OwnLeaf>>,
     /// The `spiffe_refresh_hint` that this server publishes.
     pub refresh_hint: Duration,
-    /// The same, but only if partners poll this server.
+    /// Equal to `refresh_hint` if federated trust domains poll this server for its bundle, otherwise `None`.
     pub polled_refresh_hint: Option<Duration>,
-    /// Who this server is.
     pub identity: ServerIdentityInfo,
-    /// What goes wrong now.
+    /// The current error of each failing background task.
     pub troubles: Troubles,
-    /// The way to other datacenters.
+    /// The client that forwards API requests to other datacenters.
     pub others: Arc<dyn OtherDatacenters>,
-    /// Where servers are, asked and told.
+    /// Address discovery: queries other servers for addresses and announces this server's own.
     pub search: Arc<Search>,
-    /// In a secondary, while this server leads: how its dealings with the primary stand.
+    /// The status of replication from the primary. `Some` only while this server is the leader of a secondary.
     pub secondary: watch::Receiver<Option<SecondaryStatus>>,
-    /// What agents are told.
+    /// The messages that this server streams to all agents.
     pub told: watch::Receiver<Arc<ToldToAll>>,
-    /// What they follow beside that.
+    /// The topics that individual agents subscribe to, in addition to the messages for all agents.
     pub topics: Arc<Topics>,
-    /// Who talks to whom, as agents have reported it since it was recorded last.
+    /// The service-to-service traffic that agents have reported since traffic was last committed to the log.
     pub traffic: Traffic,
-    /// The agents that hold streams of this server's.
+    /// The agents that have a stream open to this server.
     pub agents: Arc<ConnectedAgents>,
-    /// Turns true when the server stops: what lasts ends then.
+    /// Becomes `true` when the server shuts down, which ends long-running requests and streams.
     pub stopped: watch::Receiver<bool>,
-    /// In a secondary: how long tokens of all datacenters are honoured after the primary was heard; `None`: always.
+    /// How long a secondary accepts global tokens after its last contact with the primary. `None` means no limit.
     pub token_staleness_max: Option<Duration>,
-    /// In a secondary: how long it issues after the primary, which may have halted it, was heard; `None`: always.
+    /// How long a secondary keeps issuing after its last contact with the primary, which may have halted issuing since.
+    /// `None` means no limit.
     pub halt_staleness_max: Option<Duration>,
-    /// Names of this machine, beside its own, by which clients without a token may ask it.
+    /// Additional host names that clients without a token may use in the HTTP `Host` header.
     pub http_names: Vec<String>,
-    /// What holds between services that no intention is about.
+    /// The default policy for connections that match no intention.
     pub default_policy: DefaultPolicy,
-    /// What this server keeps on disk beside its log.
+    /// The data directory, which holds this server's files other than the Raft log.
     pub data: Arc<DataDirectory>,
-    /// Which servers have not answered this one for a while, when it leads.
+    /// The servers that have been unreachable for some time. Tracked only while this server is the leader.
     pub presence: Arc<Presence>,
-    /// Which servers do not answer this one.
+    /// The results of this server's health probes of its peers.
     pub silence: Silence,
-    /// Since when issuing is halted.
+    /// The time at which this server first observed the current halt.
     pub halt_seen: HaltSeen,
-    /// Which agents renew nothing any more.
+    /// The agents that have stopped renewing their certificates.
     pub overdue_agents: OverdueAgents,
-    /// Whether it has caught up since it started.
+    /// Whether this server has caught up with the leader since the process started.
     pub has_caught_up: AtomicBool,
 }
 
 impl Context {
-    /// What other servers and datacenters have reported to this server.
+    /// Returns the reports that other servers and datacenters have sent to this server.
     pub fn reports(&self) -> &Reports {
         &self.search.peers.reports
     }
 
-    /// When the certificate expired that a server shows although it has had another one since: it runs from an old copy.
+    /// Returns the expiry time of the certificate that `node` presents, if that certificate has expired and a newer one
+    /// was issued. Such a server runs from an old backup of its data directory.
     pub fn outdated(&self, node: NodeId) -> Option<Timestamp> {
         self.search.peers.outdated(node)
     }
 
-    /// Why this server decides nothing any more: it was removed.
+    /// Returns the reason why this server no longer serves requests, if it was removed from the cluster.
     pub fn removal(&self) -> Option<&str> {
         self.search.peers.removal()
     }
 
-    /// Waits, once in the life of this process, until it knows what was decided before it started, and what time it is. What it knew when
-    /// it stopped decides on no connection and is told to no agent: meanwhile something was denied, and certificates have ended.
+    /// Waits until this server has applied everything that was committed before it started, and has the current cluster
+    /// time. Only the first successful call in a process waits.
+    ///
+    /// The state from before the restart must not authorize connections or be sent to agents: access may have been
+    /// denied and certificates may have expired since then.
     pub async fn catch_up(&self, deadline: Instant) -> Result<(), ReadError> {
-        // Nobody tells a removed or refused server what is decided.
+        // A removed or refused server receives no log entries, so it can never catch up.
         if self.removal().is_some() || self.replica.refusal().is_some() {
             return Err(ReadError::NoLeader);
         }

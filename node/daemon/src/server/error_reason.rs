@@ -46,7 +46,7 @@ impl ErrorReason {
         Self::UnknownRoute,
     ];
 
-    /// The stable value of [`ERROR_REASON`].
+    /// Returns the stable value for the [`ERROR_REASON`] header.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::AuthMethodNotFound => "auth_method_not_found",
@@ -65,8 +65,8 @@ impl ErrorReason {
         }
     }
 
-    /// The reason of an error response, given its [`ERROR_REASON`] header, HTTP status and message.
-    /// A value that only a newer release knows gives `None`.
+    /// Returns the reason of an error response, given its [`ERROR_REASON`] header, HTTP status and message. Returns
+    /// `None` for a value that only a newer release knows.
     pub fn from_response(header: Option<&[u8]>, status: u16, text: &str) -> Option<Self> {
         match header {
             Some(header) => Self::ALL.into_iter().find(|reason| reason.as_str().as_bytes() == header),
@@ -74,7 +74,8 @@ impl ErrorReason {
         }
     }
 
-    /// The fallback for released servers and agents, which send no reason. No other client code may match the text of a response.
+    /// Derives the reason from the message, for older servers and agents that do not send the header. No other client
+    /// code may match the text of a response.
     fn from_released_text(status: u16, text: &str) -> Option<Self> {
         let denial = without_denied_prefix(text);
         Some(match status {

@@ -1,4 +1,4 @@
-//! What every gRPC client of this server's has: connections of our own dialers, and an end to each request.
+//! Code shared by this server's gRPC clients: channels over carrack's own TLS dialers, and request timeouts.
 
 use std::{io, time::Duration};
 
@@ -12,10 +12,10 @@ use tonic::{
     transport::{Channel, Endpoint, Uri},
 };
 
-/// The name that connections are asked for. It is not looked at: the dialer knows whom it dials and how to know it again.
+/// A placeholder URI for tonic. It is never resolved, because the dialer has the real address and verifies the peer.
 const ANY_SERVER: &str = "https://server.carrack.invalid";
 
-/// A channel over a connection of our own, with the settings of `endpoint`.
+/// Opens a gRPC channel over a connection from `dial`. `settings` configures the endpoint.
 pub async fn connect<D, F>(
     settings: impl FnOnce(Endpoint) -> Endpoint,
     dial: D,
@@ -29,14 +29,14 @@ where
 
 type Dial = Box<dyn Fn() -> BoxFuture<'static, io::Result<BoxedStream>> + Send>;
 
-/// Not generic: tonic's whole client is compiled for each type of dialer.
+/// Opens the channel. This function is not generic, so that tonic's client is not compiled once for each dialer type.
 fn connect_by(endpoint: Endpoint, dial: Dial) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>> {
     let connect = tower::service_fn(move |_: Uri| dial().map_ok(TokioIo::new));
     Box::pin(async move { endpoint.connect_with_connector(connect).await })
 }
 
-/// A request that ends after this time, whatever becomes of its connection. The time in its metadata tells the server; it does not
-/// end an answer of which a part has come.
+/// Sends a gRPC request with a client-side timeout. The timeout in the request metadata only informs the server, and
+/// does not abort a partially received response.
 pub async fn within<T, R, F>(duration: Duration, message: T, call: impl FnOnce(Request<T>) -> F) -> Result<R, Status>
 where
     F: Future<Output = Result<Response<R>, Status>>,
@@ -45,11 +45,12 @@ where
     request.set_timeout(duration);
     match timeout(duration, call(request)).await {
         Ok(answered) => answered.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {}", readable(duration)))),
+        Err(_) => Err(Status::deadline_exceeded(format!("no response within {}", readable(duration)))),
     }
 }
 
-/// Why a request failed, for people. A failure of the connection is the status's source: the status itself only repeats it.
+/// Returns a human-readable reason for a failed request. For a connection failure this is the source of the status,
+/// because the status message only repeats it.
 pub fn reason(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().into(), describe)
 }

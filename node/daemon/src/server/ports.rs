@@ -1,4 +1,4 @@
-//! What a server needs from the machine. The simulator has its own of each.
+//! The interfaces through which a server accesses its host. The simulator substitutes its own implementation of each.
 
 use std::sync::Arc;
 
@@ -22,43 +22,42 @@ use carrack_integrations::{
 };
 use carrack_raft::ports::{ApplyObserver, Entropy, Fatal, NamedThreads, WallClock, Workers, exit_process};
 
-/// The ports of one server.
+/// The host interfaces of one server: clock, randomness, keys, network and disk.
 #[derive(Clone)]
 pub struct ServerPorts {
-    /// The highest feature level that the server supports: that of this build, or less to run as an older release does.
+    /// The highest feature level that the server supports. It is this build's level, or a lower one to emulate an older
+    /// release.
     pub supports: FeatureLevel,
-    /// The machine's clock.
     pub wall_clock: Arc<dyn WallClock>,
-    /// Random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// Makes private keys.
+    /// Generates private keys.
     pub key_maker: Arc<dyn KeyMaker>,
-    /// Seals root keys.
+    /// Encrypts root keys to their recipients.
     pub sealer: Arc<dyn Sealer>,
-    /// Where signing is done.
+    /// Runs signing work outside the async runtime.
     pub executor: Arc<dyn Executor>,
-    /// CA providers beside `builtin`.
+    /// CA providers in addition to `builtin`.
     pub providers: Vec<Arc<dyn CaProvider>>,
-    /// Connections.
+    /// Opens and accepts network connections.
     pub network: Arc<dyn Network>,
-    /// The API servers of Kubernetes clusters.
+    /// The client for Kubernetes API servers.
     pub api_servers: Arc<dyn ApiServers>,
-    /// How many files and connections it may have open.
+    /// The limit on open files and connections.
     pub open_files: OpenFiles,
-    /// Where the server keeps everything.
+    /// Opens the data directory.
     pub place: OpenPlace,
-    /// Work with files beside the async tasks.
+    /// Runs blocking file I/O outside the async runtime.
     pub workers: Arc<dyn Workers>,
-    /// Who looks on when entries are applied.
+    /// An observer that is called when log entries are applied.
     pub observer: Option<Arc<dyn ApplyObserver>>,
-    /// Who looks on at what is said to other servers.
+    /// Hooks that observe the traffic to other servers.
     pub taps: Option<Taps>,
-    /// What happens when the store cannot be trusted any more.
+    /// The handler that is called when the Raft store can no longer be trusted.
     pub fatal: Fatal,
 }
 
 impl ServerPorts {
-    /// Those of a real machine.
+    /// Returns the production implementations, which use the real host.
     pub fn of_machine() -> std::io::Result<Self> {
         Ok(Self {
             supports: FeatureLevel::SUPPORTED,

@@ -1,6 +1,8 @@
-//! The loop that every reconciler and every task about this server's own certificates runs in: observe, decide, act, wait.
+//! The control loop of the leader's reconcilers and of the tasks that maintain this server's certificates: observe,
+//! decide, act, wait.
 //!
-//! A failure never ends the loop and never blocks leadership: it is kept in [`Troubles`] for `carrack status`, and tried again.
+//! A failure never ends the loop or blocks leadership. The error is stored in [`Troubles`] for `carrack status`, and
+//! the step is retried.
 
 use std::{
     collections::BTreeMap,
@@ -15,29 +17,29 @@ use carrack_raft::{AppliedState, Leadership, Replica, error_chain::describe};
 use futures::future::{BoxFuture, FutureExt, select_all};
 use tokio::{sync::watch, time::Instant};
 
-/// How long a command of this server's own tasks may take to commit.
+/// Timeout for committing a command that a background task proposes.
 pub const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
-/// The first pause after a failure; it doubles up to [`BACKOFF_MAX`].
+/// The first delay after a failure. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// The longest pause between two tries: an operator who mends the cause sees the effect soon.
+/// The maximum delay between retries. It is short, so that an operator who fixes the cause sees the effect soon.
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// How soon a task that failed may step again when something changes that it looks at: changes can follow each other closely.
+/// The minimum delay before a change of watched state retries a failed task. Changes can arrive in quick succession.
 const AFTER_CHANGE: Duration = Duration::from_secs(1);
-/// How long an observation may take before it counts as failed.
+/// Timeout of the linearizable read that precedes a leader task's step.
 const OBSERVE_WITHIN: Duration = Duration::from_secs(5);
-/// The most failed items that one task names in `status`. The rest are counted.
+/// The maximum number of failed items that one task names in `carrack status`. The rest are only counted.
 const FAILURES_NAMED_MAX: usize = 64;
 
-/// What a step came to.
+/// The result of a successful step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Something was done: observe again at once.
+    /// The step changed something, so the next step runs immediately.
     Acted,
-    /// Nothing is to be done before something changes or this time has passed.
+    /// There is nothing to do until the watched state changes or this duration elapses.
     Idle(Duration),
 }
 
-/// Why a step failed, in words for the operator.
+/// The error of a failed step. Its message is shown to the operator.
 pub type StepError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Collects the errors of independent items, so that a task can continue with the others and report them together.
@@ -60,7 +62,7 @@ impl ItemFailures {
         result.map_err(|error| self.add(item, describe(&*error))).ok()
     }
 
-    /// Names the failed items, grouped by error.
+    /// Returns a list of the failed items, grouped by error.
     pub(crate) fn summary(&self) -> Option<String> {
         let named = self.items_by_error.iter().map(|(error, items)| format!("{}: {error}", items.join(", ")));
         let unnamed = self.count.saturating_sub(FAILURES_NAMED_MAX);
@@ -74,46 +76,46 @@ impl ItemFailures {
     }
 }
 
-/// Who runs it.
+/// The servers on which a task runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Runs {
-    /// The leader alone, on what it read linearizably.
+    /// Only the leader, on state from a linearizable read.
     OnLeader,
-    /// Every server, on its own applied state.
+    /// Every server, on its local applied state.
     Everywhere,
 }
 
-/// One thing that is kept true.
+/// A background task that reconciles one aspect of the system.
 pub trait Task: Send + Sync + 'static {
-    /// Its name in logs and in status.
+    /// Returns the task's name for logs and `carrack status`.
     fn name(&self) -> &'static str;
-    /// Who runs it.
+    /// Returns the servers on which the task runs.
     fn runs(&self) -> Runs;
-    /// What it looks at.
+    /// Returns the parts of the state whose changes wake the task.
     fn watches(&self) -> &'static [WatchKey];
-    /// What its trouble is about: the trouble is forgotten when that changes.
+    /// Returns the part of the state that the task's errors refer to. A change to that part clears the stored error.
     fn troubled_by(&self) -> Option<WatchKey> {
         None
     }
-    /// Errors to report after a successful step. Unlike a failed step, they do not delay the next one.
+    /// Returns errors to report after a successful step. Unlike a failed step, they do not delay the next one.
     fn lasting_errors(&self) -> Option<String> {
         None
     }
-    /// Decides on what was observed, and does at most one thing.
+    /// Examines the observed state and performs at most one action.
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>>;
 }
 
-/// What goes wrong now, by task.
+/// The current error of each failing task, by task name.
 #[derive(Clone, Debug, Default)]
 pub struct Troubles(Arc<Mutex<BTreeMap<&'static str, String>>>);
 
 impl Troubles {
-    /// Every trouble, with its task.
+    /// Returns the name and the error of every failing task.
     pub fn list(&self) -> Vec<(&'static str, String)> {
         self.lock().iter().map(|(task, text)| (*task, text.clone())).collect()
     }
 
-    /// The trouble of one task.
+    /// Returns the current error of `task`.
     pub fn of(&self, task: &str) -> Option<String> {
         self.lock().get(task).cloned()
     }
@@ -130,7 +132,7 @@ impl Troubles {
     }
 }
 
-/// Runs a task until `stop` turns true.
+/// Runs a task until `stop` becomes `true`.
 pub async fn run(task: Arc<dyn Task>, replica: Replica, troubles: Troubles, mut stop: watch::Receiver<bool>) {
     let mut stopped = stop.clone();
     let work = async {
@@ -149,14 +151,14 @@ pub async fn run(task: Arc<dyn Task>, replica: Replica, troubles: Troubles, mut 
 async fn wait_for_turn(task: &dyn Task, replica: &Replica) {
     if task.runs() == Runs::OnLeader {
         let mut status = replica.subscribe();
-        // The sender lives as long as the replica; when it is gone the stop signal ends this task.
+        // The sender is dropped only with the replica. In that case, wait for the stop signal to end this task.
         if status.wait_for(Leadership::is_ready_leader).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Steps until leadership is lost; a task that runs everywhere steps for ever.
+/// Runs steps until this server loses leadership. Never returns for a task that runs on every server.
 async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     while task.runs() == Runs::Everywhere || leads(replica) {
@@ -177,7 +179,7 @@ async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
             Err(error) => {
                 let text = describe(&*error);
                 if troubles.of(task.name()).as_ref() != Some(&text) {
-                    log::warn!(task = task.name(), error = %text, "a task failed and is tried again");
+                    log::warn!(task = task.name(), error = %text, "a background task failed and will be retried");
                 }
                 troubles.set(task.name(), Some(text));
                 let (failed_at, pause) = (Instant::now(), backoff.next_delay());
@@ -214,7 +216,7 @@ async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState
         let after = seen.state.modified(key);
         async move {
             if replica.wait_for(*key, after, deadline).await.is_err() {
-                // Too many wait already: it is looked again in time.
+                // The limit on watchers is reached, so fall back to polling at the deadline.
                 tokio::time::sleep_until(deadline).await;
             }
         }
@@ -229,7 +231,8 @@ async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState
     select_all(waits).await;
 }
 
-/// Proposes what a plan decided. A refusal is an error: it shows in status, and the next look decides anew.
+/// Proposes a planned command. A rejection is returned as an error, so it appears in `carrack status` and the next step
+/// plans again.
 pub(crate) async fn propose(replica: &Replica, command: Command) -> Result<Outcome, StepError> {
     let proposed = replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
     Ok(proposed.outcome.accepted()?)

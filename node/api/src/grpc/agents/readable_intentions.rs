@@ -1,29 +1,31 @@
-//! Whose intentions an agent may read: those of destinations that a token which it follows may read. So a host that fell into other hands
-//! shows who may reach the services that it runs, and not who may reach all others.
+//! Limits the intentions that an agent can read. An agent may subscribe to a destination only if it also subscribes to
+//! a token that may read that destination's intentions. A compromised host therefore reveals only the intentions of its
+//! own services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{State, acl::AccessorId, id::Digest, intention::Party, spiffe::Name, time::Timestamp};
 use carrack_daemon::server::agent_feed::topics::{Following, Topic};
 
-/// What is told where no token of the agent's may read a destination.
-pub(super) const NOT_READABLE: &str = "no token that this agent follows may read the intentions of this destination";
+/// The error message for a destination that none of the agent's tokens may read.
+pub(super) const NOT_READABLE: &str = "no token that this agent has subscribed to may read the intentions of this destination";
 
-/// The destinations that one stream follows, each with what it is read by.
+/// The destinations that one stream subscribes to, each with the token that authorizes it.
 #[derive(Default)]
 pub(super) struct Readable {
     destinations: BTreeMap<u32, (Name, Reader)>,
     by_reader: BTreeMap<Reader, BTreeSet<u32>>,
 }
 
-/// The number of the token that may read a destination; `None`: some are still looked for, and it may be one of them.
+/// The subscription number of the token that authorizes a destination. `None` means that token lookups are still
+/// pending, and one of them may authorize it.
 type Reader = Option<u32>;
 
-/// What is asked for rights: the state, and the time there.
+/// The inputs for checking a token's permissions: the state and the cluster time.
 pub(super) struct Rights<'a> {
     pub(super) state: &'a State,
     pub(super) now: Timestamp,
-    /// Whether tokens of the stream are still looked for at the leader.
+    /// Whether the stream has token lookups pending at the leader.
     pub(super) is_any_looked_for: bool,
 }
 
@@ -35,11 +37,12 @@ impl Rights<'_> {
         })
     }
 
-    /// The number of the token that may read it, the one that is `said` first: an agent says by which it asks, and older ones do not.
+    /// Returns the subscription number of a token that may read the destination `name`. Tries `said` first, which is
+    /// the token that the agent named. Older agents name none.
     fn reader(&self, following: &Following, said: u32, name: &Name) -> Reader {
         let destination = Party::Service(name.clone());
         let said = following.topic(said).map(|topic| (said, topic));
-        // Whoever does not say it has asked for the token just before.
+        // Try the newest first: an older agent subscribes to the token just before the destination.
         let mut all = said.into_iter().chain(following.newest_first());
         all.find_map(|(number, topic)| match topic {
             Topic::Token(secret) => self.may_read(secret, &destination).then_some(number),
@@ -49,7 +52,7 @@ impl Rights<'_> {
 }
 
 impl Readable {
-    /// Whether a destination may be followed under this number; it is kept if so.
+    /// Registers subscription `number` for the destination if the agent may read it. Returns whether it was registered.
     pub(super) fn enter(
         &mut self,
         number: u32,
@@ -67,7 +70,7 @@ impl Readable {
         may
     }
 
-    /// It is followed no more.
+    /// Removes the subscription.
     pub(super) fn leave(&mut self, number: u32) {
         let Some((_, by)) = self.destinations.remove(&number) else { return };
         if let Some(read) = self.by_reader.get_mut(&by) {
@@ -78,8 +81,8 @@ impl Readable {
         }
     }
 
-    /// After the rights of a token have changed, or the search for one has ended (`None`): the destinations that no token may read now. They
-    /// are kept no more.
+    /// Checks the destinations again after the permissions of token `changed` have changed, or after a token lookup has
+    /// finished (`None`). Removes and returns the subscriptions that no token authorizes any longer.
     pub(super) fn lost(&mut self, changed: Reader, following: &Following, rights: &Rights<'_>) -> Vec<u32> {
         let mut lost = Vec::new();
         for number in self.by_reader.remove(&changed).unwrap_or_default() {

@@ -1,5 +1,5 @@
-//! One agent's stream: each thing that it follows is told as a whole, at once and after each change. A deleted token's rights end with
-//! the change that deletes it.
+//! The subscription stream of one agent. The server sends the full value of each topic on subscription and after every
+//! change. The update that reports a token's deletion also ends the access that the token granted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,22 +36,22 @@ use super::{
     token_lookups::{LookUps, LookedUp},
 };
 
-/// How often an agent hears that its server is there.
+/// The interval between heartbeats from the server to the agent.
 pub(crate) const ALIVE_EVERY: Duration = Duration::from_secs(3);
-/// The number under which each stream follows whether its agent is one.
+/// The reserved subscription number on which each stream watches whether its agent is still registered.
 const AGENT: u32 = 0;
-/// What an agent is told by a server that is being removed.
-const LEAVING: &str = "this server is being removed: ask another one";
+/// The error message that agents get from a server that is being removed.
+const LEAVING: &str = "this server is being removed: use another server";
 
 type Told = follow_response::Told;
 
-/// An agent's stream, before it runs.
+/// The server side of an agent's stream.
 pub(super) struct Follower {
     context: Arc<Context>,
     look_ups: Arc<Semaphore>,
     agent: Arc<Agent>,
     presence: AgentPresence,
-    /// The highest feature level that it reads.
+    /// The highest feature level that the agent supports.
     reads: FeatureLevel,
 }
 
@@ -65,7 +65,7 @@ impl Follower {
         Self { context, look_ups, agent, presence, reads }
     }
 
-    /// The answers to what the agent asks for.
+    /// Handles the agent's requests, and returns the stream of responses and updates.
     pub(super) fn run(
         self,
         mut asked: Streaming<FollowRequest>,
@@ -83,13 +83,13 @@ impl Follower {
             }
             let mut alive_at = Instant::now();
             loop {
-                // Beside whether its agent is one.
+                // Do not count the built-in subscription to the agent's own registration.
                 self.presence.follows(following.count().saturating_sub(1));
                 tokio::select! {
                     message = asked.next() => match message {
                         None => return,
                         Some(Err(status)) => {
-                            log::debug!(agent = %self.agent.node, status = %carrack_raft::error_chain::describe(&status), "an agent's stream broke");
+                            log::debug!(agent = %self.agent.node, status = %carrack_raft::error_chain::describe(&status), "an agent's stream failed");
                             return;
                         }
                         Some(Ok(FollowRequest { ask: None })) => {}
@@ -137,7 +137,7 @@ impl Follower {
                             yield Ok(response);
                         }
                     }
-                    // An error means that the server itself is gone: that is an end too.
+                    // An error means that the server was dropped, which also ends the stream.
                     changed = to_all.changed() => {
                         if changed.is_err() {
                             return;
@@ -153,14 +153,14 @@ impl Follower {
                     }
                     () = sleep_until(alive_at) => {
                         if self.context.replica.heard_leader().is_none() {
-                            yield Err(Status::unavailable("this server has had no contact with its leader for some seconds: ask another one"));
+                            yield Err(Status::unavailable("this server has had no contact with its leader for several seconds: use another server"));
                             return;
                         }
                         alive_at = Instant::now() + ALIVE_EVERY;
                         yield Ok(self.of_now(0, Told::Alive(Nothing {})));
                     }
                     () = ended(&mut stopped) => {
-                        yield Err(Status::unavailable("this server stops"));
+                        yield Err(Status::unavailable("this server is shutting down"));
                         return;
                     }
                 }
@@ -182,11 +182,11 @@ impl Follower {
     ) -> Result<Option<FollowResponse>, Status> {
         let is_in_use = bundle.number == Some(number) || following.is_in_use(number) || look_ups.is_in_use(number);
         if number == 0 || is_in_use {
-            return Err(Status::invalid_argument(format!("the number {number} is zero or in use")));
+            return Err(Status::invalid_argument(format!("subscription number {number} is zero or already in use")));
         }
         match what {
             None => Err(Status::unimplemented(
-                "this server does not know what is to be followed: it is older than its agent",
+                "this server does not support the requested kind of subscription: it runs an older release than the agent",
             )),
             Some(subscribe::What::Bundle(Nothing {})) => {
                 *bundle = BundleFollowed { number: Some(number), told: None };
@@ -194,7 +194,7 @@ impl Follower {
             }
             Some(subscribe::What::Token(secret)) => {
                 let Ok(secret) = Uuid::from_slice(&secret) else {
-                    return Err(Status::invalid_argument("the secret of a token has 16 bytes"));
+                    return Err(Status::invalid_argument("a token secret must be 16 bytes long"));
                 };
                 Ok(self.follow_token(following, look_ups, number, secret_digest(&secret)))
             }
@@ -219,7 +219,8 @@ impl Follower {
         ask(&Rights { state: &applied.state, now, is_any_looked_for: look_ups.is_any() })
     }
 
-    /// Ends what no token of the agent's may read any more.
+    /// Cancels the subscriptions that none of the agent's tokens authorizes any longer, and returns a notification for
+    /// each.
     fn lost(
         &self,
         readable: &mut Readable,
@@ -232,7 +233,8 @@ impl Follower {
         lost.into_iter().map(|number| self.unavailable(number, NOT_READABLE.into())).collect()
     }
 
-    /// The intentions of a destination, without those that an older agent would misread.
+    /// Returns the topic for a destination's intentions. For an older agent, the topic omits the intentions that the
+    /// agent would misinterpret.
     fn destination(&self, name: Name) -> Topic {
         match self.reads < FeatureLevel::SUPPORTED {
             true => Topic::DestinationAt(name, self.reads),
@@ -240,7 +242,7 @@ impl Follower {
         }
     }
 
-    /// Follows a token; `None`: it is looked for first.
+    /// Subscribes to a token. Returns `None` if the token must first be looked up at the leader.
     fn follow_token(
         &self,
         following: &mut Following,
@@ -252,11 +254,11 @@ impl Follower {
         if !matches!(known.told, Some(Told::NoToken(_))) {
             return Some(known);
         }
-        // Whoever was given a token may use it at every agent at once: it may be committed, and not have come here yet.
+        // A new token must work at every agent immediately, but it may be committed and not yet applied on this server.
         if look_ups.begin(self.context.replica.clone(), number, secret) {
             return None;
         }
-        Some(self.unavailable(number, "too many unknown tokens are looked for at the leader: ask again".into()))
+        Some(self.unavailable(number, "too many lookups of unknown tokens are pending at the leader: try again".into()))
     }
 
     fn looked_up(&self, following: &mut Following, ended: LookedUp) -> FollowResponse {
@@ -264,12 +266,12 @@ impl Follower {
         match outcome {
             Ok(()) => self.follow(following, number, Topic::Token(secret)),
             Err(error) => {
-                self.unavailable(number, format!("this server cannot find out whether the token exists: {error}"))
+                self.unavailable(number, format!("this server cannot determine whether the token exists: {error}"))
             }
         }
     }
 
-    /// Follows something; the first answer.
+    /// Subscribes to `topic`, and returns the first response.
     fn follow(&self, following: &mut Following, number: u32, topic: Topic) -> FollowResponse {
         match following.follow(number, topic) {
             Ok(found) => response(number, &found),
@@ -290,12 +292,12 @@ fn response(number: u32, found: &Found) -> FollowResponse {
     FollowResponse { number, revision: found.revision, told: Some(found.told.clone()) }
 }
 
-/// An error means that the server itself is gone: that is an end too.
+/// Waits until the server stops. A closed channel means that the server was dropped, which also counts as a stop.
 async fn ended(stopped: &mut watch::Receiver<bool>) {
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
-/// How a stream follows the bundle.
+/// A stream's subscription to the trust bundle.
 #[derive(Default)]
 struct BundleFollowed {
     number: Option<u32>,
@@ -309,7 +311,7 @@ impl BundleFollowed {
         }
     }
 
-    /// The bundle, if it is followed and was not told yet.
+    /// Returns the bundle if the agent subscribes to it and has not been sent this revision yet.
     fn next(&mut self, now: &ToldToAll) -> Option<FollowResponse> {
         let number = self.number?;
         let (revision, bundle) = now.bundle.as_ref()?;

@@ -1,5 +1,5 @@
-//! Tokens that this server does not know are looked for at the leader beside an agent's stream: while nobody leads, what else the agent
-//! follows goes on.
+//! Looks up unknown tokens at the leader without blocking an agent's stream, so that the agent's other subscriptions
+//! keep working while there is no leader.
 
 use std::{collections::BTreeMap, future::pending, sync::Arc};
 
@@ -14,15 +14,16 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use crate::grpc::certificates::LOOK_UP_WITHIN;
 
-/// What one stream looks for.
+/// The pending token lookups of one stream.
 pub(super) struct LookUps {
-    /// Shared by all streams of this server.
+    /// Limits concurrent lookups across all streams of this server.
     places: Arc<Semaphore>,
     wanted: BTreeMap<u32, Digest>,
     running: FuturesUnordered<BoxFuture<'static, LookedUp>>,
 }
 
-/// A look-up that has ended: what was committed before it began is applied here, or nobody can tell.
+/// A finished lookup. If `outcome` is `Ok`, this server has applied everything that was committed before the lookup
+/// started.
 pub(super) struct LookedUp {
     pub(super) number: u32,
     /// The digest of the token's secret.
@@ -35,7 +36,7 @@ impl LookUps {
         Self { places, wanted: BTreeMap::new(), running: FuturesUnordered::new() }
     }
 
-    /// Begins to look for the token that is asked for under this number; false: too many are looked for.
+    /// Starts a lookup of the token for subscription `number`. Returns `false` if too many lookups are pending.
     pub(super) fn begin(&mut self, replica: Replica, number: u32, secret: Digest) -> bool {
         let Ok(place) = self.places.clone().try_acquire_owned() else { return false };
         self.wanted.insert(number, secret);
@@ -48,26 +49,26 @@ impl LookUps {
         true
     }
 
-    /// Whether any token is looked for.
+    /// Returns whether any lookup is pending.
     pub(super) fn is_any(&self) -> bool {
         !self.wanted.is_empty()
     }
 
-    /// Whether a token is looked for under this number.
+    /// Returns whether a lookup is pending for subscription `number`.
     pub(super) fn is_in_use(&self, number: u32) -> bool {
         self.wanted.contains_key(&number)
     }
 
-    /// Nobody waits for it any more.
+    /// Discards the result of the lookup for subscription `number`.
     pub(super) fn leave(&mut self, number: u32) {
         self.wanted.remove(&number);
     }
 
-    /// The next that has ended and is waited for. May be dropped at any time.
+    /// Waits for the next finished lookup whose result is still needed. This method is cancel safe.
     pub(super) async fn next(&mut self) -> LookedUp {
         loop {
             match self.running.next().await {
-                // Its number may be another token's by now.
+                // The subscription number may have been reused for another token.
                 Some(ended) if self.wanted.get(&ended.number) == Some(&ended.secret) => {
                     self.wanted.remove(&ended.number);
                     return ended;

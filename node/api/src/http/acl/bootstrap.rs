@@ -1,5 +1,5 @@
-//! The first management token of a datacenter: made once, by who is on this machine or has read the secret that lies in its data directory.
-//! Consul's reset file allows another one.
+//! Creates a datacenter's first management token. This works once, and only for a client on the server's machine or one
+//! that presents the bootstrap secret from the data directory. As in Consul, a reset file allows another bootstrap.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -31,7 +31,7 @@ pub(crate) async fn bootstrap(call: Call) -> Result<Response, HttpError> {
     let applied = call.edge.context.replica.state();
     applied.state.only_in_primary("the first management token")?;
     expect_operator(&call)?;
-    // What this server knows already is refused without asking the log.
+    // If the local state shows that ACLs are already bootstrapped, reject without proposing a command.
     let reset = match applied.state.acl().bootstrapped() {
         bootstrapped if bootstrapped == Revision::default() => None,
         bootstrapped => Some(allowed_again(&call, bootstrapped)?),
@@ -43,15 +43,15 @@ pub(crate) async fn bootstrap(call: Call) -> Result<Response, HttpError> {
     if let Err(error) = call.edge.context.data.forget_bootstrap() {
         log::warn!(
             error = chain_of(&error),
-            "what allowed the first management token is still in the data directory: delete it"
+            "cannot delete the ACL bootstrap secret or reset file from the data directory: delete it manually"
         );
     }
-    log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = call.peer.map(log::display), "a first management token was made");
+    log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = call.peer.map(log::display), "created the initial management token");
     tokens::answer_new(&call, token, &secret, proposed.index).await
 }
 
-/// Refuses who is neither on this machine nor has the secret that the first server wrote into its data directory. What a proxy passes on
-/// comes from this machine only in its looks.
+/// Checks that the client is on this machine, or presents the secret that the first server wrote to its data directory.
+/// A request that a proxy forwarded does not count as local.
 fn expect_operator(call: &Call) -> Result<(), HttpError> {
     if call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on {
         return Ok(());
@@ -63,12 +63,12 @@ fn expect_operator(call: &Call) -> Result<(), HttpError> {
         return Ok(());
     }
     Err(HttpError::BootstrapNotLocal(
-        ". From another machine, ask the server that began the datacenter, with the content of the file acl-bootstrap-secret in its data \
-         directory in the header X-Carrack-Bootstrap-Secret (`carrack acl bootstrap --secret @FILE`)",
+        ". From another machine, send the request to the server that bootstrapped the datacenter, and put the content of the file acl-bootstrap-secret from its data directory in the header X-Carrack-Bootstrap-Secret (`carrack acl bootstrap --secret @FILE`)",
     ))
 }
 
-/// The index that allows another first token, if an operator has written it into the data directory.
+/// Returns the reset index that allows another bootstrap, if an operator has written it to the reset file in the data
+/// directory.
 fn allowed_again(call: &Call, bootstrapped: Revision) -> Result<u64, HttpError> {
     let refused = || HttpError::from(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
     let text = call.edge.context.data.bootstrap_reset().map_err(of_disk)?.ok_or_else(refused)?;
@@ -76,7 +76,7 @@ fn allowed_again(call: &Call, bootstrapped: Revision) -> Result<u64, HttpError> 
     match text.parse() {
         Ok(index) if index == bootstrapped.0 => Ok(index),
         _ => Err(HttpError::PermissionDenied(format!(
-            "the file {BOOTSTRAP_RESET} in the data directory of this server holds `{}`, the reset index is {}",
+            "the file {BOOTSTRAP_RESET} in the data directory of this server contains `{}`, but the reset index is {}",
             Given::new(text),
             bootstrapped.0
         ))),

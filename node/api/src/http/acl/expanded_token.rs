@@ -1,4 +1,4 @@
-//! A token with all that it may do written out, as `consul acl token read -expanded` shows it.
+//! A token with all of its policies and roles expanded, as `consul acl token read -expanded` shows it.
 
 use carrack_authority::{
     State,
@@ -12,16 +12,16 @@ use super::{
     roles::RoleEntry,
 };
 
-/// `GET /v1/acl/token/<accessor>?expanded`
+/// The response to `GET /v1/acl/token/<accessor>?expanded`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ExpandedToken {
     #[serde(flatten)]
     token: TokenEntry,
-    /// Its own, those of its roles, and what every token of its namespace has, each once.
+    /// The policies of the token, of its roles and of its namespace's defaults, without duplicates.
     expanded_policies: Vec<PolicyEntry>,
     expanded_roles: Vec<RoleEntry>,
-    /// Which of them count where the token's own say nothing.
+    /// The namespace's default policies, which apply where the token's own policies have no matching rule.
     #[serde(rename = "NamespaceDefaultPolicyIDs", skip_serializing_if = "Vec::is_empty")]
     default_policies: Vec<String>,
     #[serde(rename = "NamespaceDefaultRoleIDs", skip_serializing_if = "Vec::is_empty")]
@@ -35,7 +35,7 @@ pub(crate) struct ExpandedToken {
 
 impl ExpandedToken {
     pub(crate) fn of(token: &Token, state: &State, server: &Name) -> Self {
-        // The namespace of a token is among its roles, and is none.
+        // A token's namespace is stored as one of its roles, but must not be listed as a role.
         let (namespaces, own): (Vec<_>, Vec<_>) =
             token.roles.iter().filter_map(|id| state.acl().role(*id)).partition(|role| role.of_namespace.is_some());
         let default_policies: Vec<PolicyId> = namespaces.iter().flat_map(|it| &it.policies).copied().collect();

@@ -1,4 +1,5 @@
-//! Tokens and policies as Consul's JSON has them. A secret is only in the answer to the request that made it.
+//! Tokens and policies in Consul's JSON format. A token's secret appears only in the response to the request that
+//! created it.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +19,7 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// What that policy says, in rules that grant the same.
+/// The rules that are shown for the `global-management` policy. They grant the same permissions as the built-in policy.
 const GLOBAL_MANAGEMENT_RULES: &str = "\
 acl = \"write\"
 agent_prefix \"\" { policy = \"write\" }
@@ -35,11 +36,10 @@ service_prefix \"\" { policy = \"write\" intentions = \"write\" }
 session_prefix \"\" { policy = \"write\" }
 ";
 
-/// A secret that an answer may hold, once.
+/// The secret of a new token, which appears in exactly one response.
 pub(crate) struct NewSecret(Zeroizing<String>);
 
 impl NewSecret {
-    /// The secret as text.
     pub(crate) fn new(secret: &Uuid) -> Self {
         Self(Zeroizing::new(secret.hyphenated().to_string()))
     }
@@ -51,7 +51,7 @@ impl Serialize for NewSecret {
     }
 }
 
-/// A token.
+/// A token in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct TokenEntry {
@@ -81,7 +81,8 @@ pub(crate) struct TokenEntry {
     modify_index: u64,
 }
 
-/// A namespace as records show it: Consul's community edition has no such field, and its clients compare them.
+/// Returns the `Namespace` field for a response, or `None` for the default namespace. Consul Community Edition has no
+/// such field, and its clients compare whole records.
 pub(crate) fn shown_namespace(name: &str) -> Option<String> {
     (name != DEFAULT_NAMESPACE).then(|| name.to_owned())
 }
@@ -122,7 +123,7 @@ impl NodeIdentityEntry {
 }
 
 impl TokenEntry {
-    /// A token as it is read: without its secret.
+    /// Creates the entry for a read, which omits the secret.
     pub(crate) fn of(token: &Token, state: &State) -> Self {
         let mut entry = Self {
             accessor_id: token.accessor.to_string(),
@@ -146,13 +147,14 @@ impl TokenEntry {
         entry
     }
 
-    /// The answer to the request that made the token.
+    /// Adds the secret, for the response to the request that created the token.
     pub(crate) fn with_secret(mut self, secret: &Uuid) -> Self {
         self.secret_id = Some(NewSecret::new(secret));
         self
     }
 
-    /// The token that every request without one has: it exists from the start, and has no rights before it is written.
+    /// Returns the anonymous token, which applies to every request without a token. It always exists, and has no
+    /// permissions until an operator updates it.
     pub(crate) fn anonymous(state: &State) -> Self {
         let first = Revision(1);
         let built_in = || Arc::new(Token { created: first, modified: first, ..Token::anonymous() });
@@ -161,7 +163,7 @@ impl TokenEntry {
     }
 }
 
-/// A policy. Lists leave the rules out, as Consul's do.
+/// A policy in Consul's JSON format. Lists omit the rules, as in Consul.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct PolicyEntry {
@@ -173,7 +175,7 @@ pub(crate) struct PolicyEntry {
     namespace: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<String>,
-    /// Lists have `null` where none is named; else it is left out.
+    /// If the policy names no datacenter, this is `null` in lists and omitted elsewhere.
     #[serde(skip_serializing_if = "Option::is_none")]
     datacenters: Option<Option<Vec<String>>>,
     hash: String,
@@ -182,13 +184,13 @@ pub(crate) struct PolicyEntry {
 }
 
 impl PolicyEntry {
-    /// A policy with its rules.
+    /// Creates the entry for a single policy, which includes the rules.
     pub(crate) fn of(policy: &Policy) -> Self {
         let entry = Self::in_list(policy);
         Self { rules: Some(policy.source.clone()), datacenters: entry.datacenters.filter(Option::is_some), ..entry }
     }
 
-    /// A policy as lists have it.
+    /// Creates the entry for a list, which omits the rules.
     pub(crate) fn in_list(policy: &Policy) -> Self {
         Self {
             id: policy.id.to_string(),
@@ -204,7 +206,7 @@ impl PolicyEntry {
     }
 }
 
-/// The policy that allows everything, which the state knows without a record.
+/// Returns the built-in policy that allows everything. It has no record in the state.
 pub(crate) fn global_management() -> &'static Policy {
     static POLICY: LazyLock<Policy> = LazyLock::new(|| Policy {
         id: PolicyId::GLOBAL_MANAGEMENT,
@@ -219,14 +221,14 @@ pub(crate) fn global_management() -> &'static Policy {
     &POLICY
 }
 
-/// The links to what is there: one to a deleted policy allows nothing, and could not be written back. A secondary may not have heard of a
-/// new policy yet, and shows its link.
+/// Returns the links to existing policies. A link to a deleted policy is omitted, because it grants nothing and a
+/// client could not write it back. A secondary shows all links, because it may not have replicated a new policy yet.
 pub(crate) fn policy_links(policies: &[PolicyId], state: &State) -> Vec<Link> {
     let shown = policies.iter().filter(|id| state.primary().is_some() || is_there(**id, state));
     shown.map(|id| link(*id, state)).collect()
 }
 
-/// The same of roles.
+/// Returns the links to existing roles, by the same rules as [`policy_links`].
 pub(crate) fn role_links(roles: &[RoleId], state: &State) -> Vec<Link> {
     let shown = roles.iter().map(|id| (id, state.acl().role(*id)));
     let shown = shown.filter(|(_, role)| role.is_none_or(|role| role.of_namespace.is_none()));
@@ -239,7 +241,7 @@ pub(crate) fn role_links(roles: &[RoleId], state: &State) -> Vec<Link> {
         .collect()
 }
 
-/// The names of all that a token is given.
+/// Returns the names of a token's policies, roles, service identities and node identities.
 pub(crate) fn granted_names(token: &Token, state: &State) -> Vec<String> {
     let links = policy_links(&token.policies, state).into_iter().chain(role_links(&token.roles, state));
     let services = token.service_identities.iter().map(|identity| identity.service.local().to_owned());
@@ -247,7 +249,7 @@ pub(crate) fn granted_names(token: &Token, state: &State) -> Vec<String> {
     links.map(|link| link.name).chain(services).chain(nodes).collect()
 }
 
-/// Whether there is such a policy.
+/// Returns whether the policy exists.
 pub(crate) fn is_there(id: PolicyId, state: &State) -> bool {
     id == PolicyId::GLOBAL_MANAGEMENT || state.acl().policy(id).is_some()
 }
@@ -265,9 +267,10 @@ fn texts(names: &[Name]) -> Vec<String> {
     names.iter().map(Name::to_string).collect()
 }
 
-/// Consul's clients compare hashes to see whether the content changed; how they are made is the server's own.
+/// Returns the value of the `Hash` field. Consul clients only compare hashes to detect changes, so the algorithm need
+/// not match Consul's.
 pub(crate) fn content_hash<T: Serialize>(content: &T) -> String {
-    let json = serde_json::to_vec(content).expect("texts and lists always fit JSON");
+    let json = serde_json::to_vec(content).expect("strings and lists always serialize to JSON");
     STANDARD.encode(Sha256::digest(json))
 }
 

@@ -1,4 +1,5 @@
-//! What tokens and roles link to, as Consul's JSON says it: policies and roles by id or name, services and nodes that they may be.
+//! Parses and resolves the links of tokens and roles in Consul's JSON format: policies and roles by id or name, service
+//! identities and node identities.
 
 use carrack_authority::{
     State,
@@ -20,25 +21,25 @@ use crate::http::{
     request::{authorization::service, parameters::parse_uuid},
 };
 
-/// The templates whose policies are those of an identity.
+/// The templated policies that are equivalent to a service identity and to a node identity.
 const SERVICE_TEMPLATE: &str = "builtin/service";
 const NODE_TEMPLATE: &str = "builtin/node";
 
-/// A policy or a role, by id or name.
+/// A reference to a policy or a role, by id or name.
 #[derive(Debug)]
 pub(crate) enum Link {
     Id(Uuid),
     Name(String),
 }
 
-/// What a token or a role may be.
+/// The service and node identities of a token or a role.
 #[derive(Debug, Default)]
 pub(crate) struct Identities {
     services: Vec<Service>,
     nodes: Vec<NodeIdentity>,
 }
 
-/// A service by the name that a client gives it, which may say its namespace.
+/// A service identity with the name as the client sent it. The name may include a namespace.
 #[derive(Debug)]
 struct Service {
     text: String,
@@ -47,13 +48,13 @@ struct Service {
 
 impl Service {
     fn read(text: &str, datacenters: &[String]) -> Result<Self, HttpError> {
-        // What is no name is refused before anything else is looked at.
+        // Reject an invalid name early, before the namespace is known.
         service("service", text, &Name::default_namespace())?;
         Ok(Self { text: text.to_owned(), datacenters: names(datacenters)? })
     }
 }
 
-/// The links of a list; `kind` is what they are to.
+/// Parses the list of links in field `name`. `kind` is `"policy"` or `"role"`.
 pub(crate) fn links(fields: &mut Fields, name: &'static str, kind: &'static str) -> Result<Vec<Link>, HttpError> {
     fields.list(name)?.into_iter().map(|value| link(value, kind)).collect()
 }
@@ -72,8 +73,8 @@ fn link(value: Value, kind: &'static str) -> Result<Link, HttpError> {
     }
 }
 
-/// The records that are meant, each once. `find` gives the id of a name. A link that the record had already goes with what it led to: whoever
-/// writes back what he read means no more.
+/// Resolves `links` to ids, without duplicates. `find` returns the id for a name. A link to a deleted record is dropped
+/// if it is in `former`, so that a client can write back what it read.
 fn resolved<I: Copy + PartialEq + ToString>(
     links: &[Link],
     kind: &str,
@@ -105,7 +106,7 @@ fn resolved<I: Copy + PartialEq + ToString>(
     Ok(found)
 }
 
-/// The policies that are meant, by names within a namespace.
+/// Resolves policy links. Names are looked up in `namespace`.
 pub(crate) fn policies(
     links: &[Link],
     state: &State,
@@ -116,7 +117,7 @@ pub(crate) fn policies(
     resolved(links, "policy", former, PolicyId, find, |id| is_there(id, state))
 }
 
-/// The roles that are meant, by names within a namespace.
+/// Resolves role links. Names are looked up in `namespace`.
 pub(crate) fn roles(
     links: &[Link],
     state: &State,
@@ -128,7 +129,7 @@ pub(crate) fn roles(
     resolved(links, "role", former, RoleId, find, is_there)
 }
 
-/// The policy of this name within a namespace.
+/// Returns the policy with this name in `namespace`.
 pub(crate) fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Policy> {
     let (acl, name) = (state.acl(), stored_name(namespace, name)?);
     let built_in = (name == GLOBAL_MANAGEMENT).then(global_management);
@@ -137,7 +138,7 @@ pub(crate) fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -
     exact.or_else(|| only(all.filter(|policy| policy.name.eq_ignore_ascii_case(&name))))
 }
 
-/// The role of this name within a namespace.
+/// Returns the role with this name in `namespace`.
 pub(crate) fn role_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Role> {
     let (acl, name) = (state.acl(), stored_name(namespace, name)?);
     let role =
@@ -145,24 +146,26 @@ pub(crate) fn role_named<'a>(name: &str, state: &'a State, namespace: &Name) -> 
     role.filter(|role| role.of_namespace.is_none()).map(|role| &**role)
 }
 
-/// Consul finds names in any letter case. Where several differ in it alone, which this server once allowed, none of them is guessed.
+/// Returns the only item, or `None` if there are several. Consul matches names case-insensitively, but older carrack
+/// releases allowed names that differ only in case, and an ambiguous name matches none of them.
 fn only<T>(mut similar: impl Iterator<Item = T>) -> Option<T> {
     similar.next().filter(|_| similar.next().is_none())
 }
 
-/// Refuses a new name of a policy that differs from another one's in letter case alone.
+/// Rejects a new policy name that differs from another policy's name only in case.
 pub(crate) fn check_policy_name(name: &str, former: Option<&Policy>, state: &State) -> Result<(), HttpError> {
     let names = std::iter::once(GLOBAL_MANAGEMENT).chain(state.acl().policies().map(|policy| &*policy.name));
     check_similar("Policy", name, former.map(|former| &*former.name), names)
 }
 
-/// The same of a role.
+/// Rejects a new role name that differs from another role's name only in case.
 pub(crate) fn check_role_name(name: &str, former: Option<&Role>, state: &State) -> Result<(), HttpError> {
     let names = state.acl().roles().map(|role| &*role.name);
     check_similar("Role", name, former.map(|former| &*former.name), names)
 }
 
-/// What has the same letters is left to the log, which refuses it on every server alike.
+/// Rejects a name that differs from another only in case. An exact duplicate is left to the state machine, which
+/// rejects it consistently on every server.
 fn check_similar<'a>(
     kind: &str,
     name: &str,
@@ -176,16 +179,17 @@ fn check_similar<'a>(
     let Some(other) = names.find(is_similar) else { return Ok(()) };
     let other = Given::new(split(other).1);
     let text =
-        format!("Invalid {kind}: A {kind} with Name \"{other}\" already exists; letter case does not tell names apart");
+        format!("Invalid {kind}: A {kind} with Name \"{other}\" already exists; names are case-insensitive");
     Err(HttpError::BadRequest(text))
 }
 
-/// Under which name a policy or a role of a namespace is stored; `None`: none has such a name.
+/// Returns the namespace-qualified name under which a policy or a role is stored. Returns `None` if `name` contains a
+/// slash, which no valid name does.
 fn stored_name(namespace: &Name, name: &str) -> Option<String> {
     (!name.contains('/')).then(|| join(namespace, name))
 }
 
-/// The `Namespace` that a body names.
+/// Parses the `Namespace` field of a request body.
 pub(crate) fn namespace(fields: &mut Fields) -> Result<Option<Name>, HttpError> {
     let text = fields.some_text("Namespace")?;
     let named = text.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
@@ -193,7 +197,7 @@ pub(crate) fn namespace(fields: &mut Fields) -> Result<Option<Name>, HttpError> 
 }
 
 impl Identities {
-    /// The services in a namespace where their names say no other, and the nodes.
+    /// Returns the service and node identities. A service whose name includes no namespace is placed in `namespace`.
     pub(crate) fn within(self, namespace: &Name) -> Result<(Vec<ServiceIdentity>, Vec<NodeIdentity>), HttpError> {
         let services = self.services.into_iter().map(|Service { text, datacenters }| {
             Ok(ServiceIdentity { service: service("service", &text, namespace)?, datacenters })
@@ -202,7 +206,8 @@ impl Identities {
     }
 }
 
-/// `ServiceIdentities`, `NodeIdentities`, and the templated policies that say the same. `what` is what has them.
+/// Parses `ServiceIdentities`, `NodeIdentities` and the equivalent `TemplatedPolicies`. `what` names the owning object
+/// in error messages.
 pub(crate) fn identities(fields: &mut Fields, what: &str) -> Result<Identities, HttpError> {
     let mut found = Identities::default();
     for value in fields.list("ServiceIdentities")? {
@@ -247,7 +252,7 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
             found.services.push(Service::read(&name.ok_or_else(lacks)?, &datacenters)?);
         }
         Some(NODE_TEMPLATE) if datacenters.is_empty() => {
-            let text = "the templated policy `builtin/node` needs Datacenters here: a node is in one datacenter";
+            let text = "the templated policy `builtin/node` requires Datacenters in carrack, because a node belongs to one datacenter";
             return Err(HttpError::BadRequest(text.into()));
         }
         Some(NODE_TEMPLATE) => {
@@ -259,15 +264,15 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
         Some(other) => {
             let other = Given::new(other);
             return Err(HttpError::NotImplemented(format!(
-                "the templated policy `{other}` is not offered here: known are `{SERVICE_TEMPLATE}` and `{NODE_TEMPLATE}`; write its rules as a policy"
+                "the templated policy `{other}` is not supported: only `{SERVICE_TEMPLATE}` and `{NODE_TEMPLATE}` are; write its rules as a regular policy"
             )));
         }
-        None => return Err(HttpError::BadRequest("a templated policy lacks its TemplateName".into())),
+        None => return Err(HttpError::BadRequest("a templated policy lacks the field TemplateName".into())),
     }
     Ok(())
 }
 
-/// Datacenters by name.
+/// Parses a list of datacenter names.
 pub(crate) fn names(datacenters: &[String]) -> Result<Vec<Name>, HttpError> {
     datacenters.iter().map(|datacenter| name("datacenter", datacenter)).collect()
 }

@@ -1,4 +1,5 @@
-//! What a token may do, asked in advance: many questions at once, as Consul's user interface and scripts ask them.
+//! Checks a batch of permissions for the caller's token without performing any action. Consul's web UI and scripts use
+//! this route.
 
 use axum::response::Response;
 use carrack_authority::{acl::rules::Resource, redacted::Given, spiffe::Name};
@@ -9,10 +10,10 @@ use serde_json::Value;
 use super::links::namespace;
 use crate::http::{error::HttpError, request::context::Call};
 
-/// The most questions of one request: Consul's.
+/// The maximum number of checks in one request, which matches Consul's limit.
 const QUESTIONS_MAX: usize = 64;
 
-/// A question, and its answer.
+/// One permission check and its result.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Answered {
@@ -29,7 +30,7 @@ struct Answered {
 pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
     let Value::Array(questions) = json(&call.body)? else {
         return Err(HttpError::BadBody(
-            "the questions must be a list, such as [{\"Resource\": \"acl\", \"Access\": \"read\"}]".into(),
+            "the request body must be a list of permission checks, such as [{\"Resource\": \"acl\", \"Access\": \"read\"}]".into(),
         ));
     };
     if questions.len() > QUESTIONS_MAX {
@@ -51,7 +52,7 @@ pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
 }
 
 fn read(question: Value, here: &Name) -> Result<(Answered, Resource, Name), HttpError> {
-    let mut fields = Fields::of_value("a question", question)?;
+    let mut fields = Fields::of_value("a permission check", question)?;
     let resource = fields.text("Resource")?.unwrap_or_default();
     let segment = fields.text("Segment")?.unwrap_or_default();
     let access = fields.text("Access")?.unwrap_or_default();

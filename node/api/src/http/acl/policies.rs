@@ -1,4 +1,5 @@
-//! Policies: made, read, changed, deleted. The rules are parsed here, once; the log carries what they say.
+//! Handlers that create, read, update and delete ACL policies. Rules are parsed once here, and the log carries the
+//! parsed form.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -92,7 +93,7 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
     let id = id(&call)?;
     let view = call.committed_view().await?;
     let former = found(&view, id, true);
-    // The body is judged first, whether or not there is such a policy.
+    // Validate the body first, so that its errors do not depend on whether the policy exists.
     let namespace = former.as_ref().ok().and_then(|policy| Name::parse_namespace(policy.namespace()).ok());
     let draft = PolicyDraft::read(&call.body, || namespace.map_or_else(|| call.namespace(), Ok))?;
     let former = former?;
@@ -124,7 +125,7 @@ async fn put(call: &Call, expected: Revision, policy: Policy, warnings: Vec<Stri
     let command = Command::PutPolicy { expected, policy: policy.clone() };
     let is_name_taken = |rejection: &Rejection| match rejection {
         Rejection::AlreadyExists { .. } => true,
-        // A new policy has a random id: what is built in is its name.
+        // A new policy has a random id, so only its name can conflict with the built-in policy.
         Rejection::BuiltIn { .. } => expected == Revision::default(),
         _ => false,
     };
@@ -142,7 +143,7 @@ async fn put(call: &Call, expected: Revision, policy: Policy, warnings: Vec<Stri
     Ok(call.json(&Written { policy, warnings })?.into_response())
 }
 
-/// The answer to a write.
+/// The response to a policy write.
 #[derive(Serialize)]
 struct Written {
     #[serde(flatten)]
@@ -155,7 +156,7 @@ fn id(call: &Call) -> Result<PolicyId, HttpError> {
     parse_uuid(call.text()).map(PolicyId).ok_or_else(|| not_uuid("policy's ID"))
 }
 
-/// The policy, if the caller may see or write those of its namespace.
+/// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn found(view: &View, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
     let built_in = || (id == PolicyId::GLOBAL_MANAGEMENT).then(global_management);
     let policy = view.state().acl().policy(id).map(|policy| &**policy).or_else(built_in);
@@ -163,18 +164,18 @@ fn found(view: &View, id: PolicyId, is_written: bool) -> Result<&Policy, HttpErr
     policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
 }
 
-/// A policy as a client asks for it.
+/// A policy as parsed from a request body.
 #[derive(Debug)]
 struct PolicyDraft {
     id: Option<PolicyId>,
     namespace: Name,
     policy: Policy,
-    /// What of its text has no effect.
+    /// Warnings about rules that have no effect.
     warnings: Vec<String>,
 }
 
 impl PolicyDraft {
-    /// Reads a body. The policy lies in `namespace` where the body names no other.
+    /// Parses a request body. The policy belongs to `namespace` unless the body names a namespace.
     fn read(body: &[u8], namespace: impl FnOnce() -> Result<Name, HttpError>) -> Result<Self, HttpError> {
         let mut fields = Fields::of_body("the policy", body)?;
         let namespace = links::namespace(&mut fields)?.map_or_else(namespace, Ok)?;
@@ -202,7 +203,7 @@ impl PolicyDraft {
     }
 }
 
-/// Consul's grammar of the names of policies and roles.
+/// Checks a policy or role name against Consul's naming rules.
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), HttpError> {
     if name.is_empty() {
         return Err(HttpError::BadRequest(format!("Invalid {kind}: no Name is set")));
@@ -212,7 +213,7 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), HttpError> {
         return Ok(());
     }
     let text = format!(
-        "Invalid {kind}: invalid {kind} name. Only alphanumeric characters, '-' and '_' are allowed, at most 128"
+        "Invalid {kind}: invalid {kind} name. Only alphanumeric characters, '-' and '_' are allowed, at most 128 characters"
     );
     Err(HttpError::BadRequest(text))
 }

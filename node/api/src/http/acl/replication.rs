@@ -1,4 +1,4 @@
-//! How far a secondary has followed the primary's tokens, policies and roles, in Consul's words.
+//! Reports, in Consul's format, how far a secondary has replicated the primary's tokens, policies and roles.
 
 use axum::response::Response;
 use carrack_authority::{federation::Table, time::Timestamp};
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::http::{error::HttpError, request::context::Call};
 
-/// What Consul calls the time of what has never been.
+/// Go's zero time, which Consul reports for an event that never happened.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Serialize)]
@@ -20,7 +20,7 @@ struct Replication {
     replicated_role_index: u64,
     replicated_token_index: u64,
     last_success: String,
-    /// Why it is behind stands in `carrack status`.
+    /// Always the zero time. `carrack status` reports replication errors.
     last_error: &'static str,
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
         source_datacenter: primary.map(ToString::to_string).unwrap_or_default(),
         replication_type: if primary.is_some() { "tokens" } else { "" },
         replicated_index: policies.cursor.revision.0,
-        // Roles come with the policies.
+        // Roles are replicated in the same table as policies.
         replicated_role_index: policies.cursor.revision.0,
         replicated_token_index: tokens.cursor.revision.0,
         last_success: if heard == Timestamp::EPOCH { NEVER.into() } else { heard.to_string() },

@@ -1,4 +1,4 @@
-//! Roles: made, read, changed, deleted.
+//! Handlers that create, read, update and delete ACL roles.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -34,7 +34,7 @@ use crate::http::{
     },
 };
 
-/// A role as Consul's JSON has it.
+/// A role in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct RoleEntry {
@@ -56,7 +56,6 @@ pub(crate) struct RoleEntry {
 }
 
 impl RoleEntry {
-    /// A role as it is read.
     pub(crate) fn of(role: &Role, state: &State) -> Self {
         let mut entry = Self {
             id: role.id.to_string(),
@@ -164,7 +163,7 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     if view.state().acl().role(role).is_some() {
         found(&view, role, true)?;
     }
-    // Before the level is raised there is none.
+    // Roles cannot exist below this feature level, so there is nothing to delete.
     if view.state().supports(ROLES) {
         call.propose(Command::DeleteRole { role }).await?;
     }
@@ -190,14 +189,14 @@ fn id(call: &Call) -> Result<RoleId, HttpError> {
     parse_uuid(call.text()).map(RoleId).ok_or_else(|| not_uuid("role's ID"))
 }
 
-/// The role, if the caller may see or write those of its namespace.
+/// Returns the role if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn found(view: &View, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
     let role = view.state().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
     let role = role.filter(|role| view.may_acl(role.namespace(), is_written));
     role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
 }
 
-/// A role as a client asks for it.
+/// A role as parsed from a request body.
 struct RoleDraft {
     id: Option<RoleId>,
     namespace: Option<Name>,

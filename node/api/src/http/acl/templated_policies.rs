@@ -1,4 +1,5 @@
-//! Templated policies: the rules that Consul writes for a service or a node. Tokens and roles that link one are given that identity.
+//! Templated policies: Consul's predefined rules for a service or a node. A token or role that links one gets the
+//! equivalent service or node identity.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use uuid::Uuid;
 use super::json::PolicyEntry;
 use crate::http::{error::HttpError, request::context::Call};
 
-/// What stands for the name.
+/// The placeholder for the name in a template.
 const NAME: &str = "{{.Name}}";
 const SCHEMA: &str =
     r#"{"type": "object", "properties": {"name": {"type": "string", "minLength": 1}}, "required": ["name"]}"#;
@@ -37,13 +38,13 @@ static TEMPLATES: [Template; 2] = [
         schema: SCHEMA,
         template: "service \"{{.Name}}\" {\n  policy = \"write\"\n}\nservice \"{{.Name}}-sidecar-proxy\" {\n  policy = \"write\"\n}\n\
                    service_prefix \"\" {\n  policy = \"read\"\n}\nnode_prefix \"\" {\n  policy = \"read\"\n}\n",
-        description: "Gives the token or role the right to be a service and its sidecar proxy, and to see services and nodes",
+        description: "Gives the token or role permission to act as a service and its sidecar proxy, and to read services and nodes",
     },
     Template {
         template_name: "builtin/node",
         schema: SCHEMA,
         template: "node \"{{.Name}}\" {\n  policy = \"write\"\n}\nservice_prefix \"\" {\n  policy = \"read\"\n}\n",
-        description: "Gives the token or role the right to be a node, and to see services",
+        description: "Gives the token or role permission to act as a node, and to read services",
     },
 ];
 
@@ -86,7 +87,8 @@ pub(crate) async fn preview(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&PolicyEntry::of(&policy))?.into_response())
 }
 
-/// Consul's clients write the slash of a name as it is, so that the path ends with its last part; others escape it.
+/// Returns the template with this name. The `builtin/` prefix is optional: Consul clients do not escape the slash, so
+/// the route captures only the last segment, while other clients escape it.
 fn found(name: &str) -> Result<&'static Template, HttpError> {
     let is_it = |template: &&Template| {
         template.template_name.trim_start_matches("builtin/") == name.trim_start_matches("builtin/")

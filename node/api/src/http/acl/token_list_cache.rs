@@ -1,5 +1,5 @@
-//! The list of all tokens, made once for everybody who asks for the same at the same time: with twenty thousand tokens it has megabytes, and
-//! each change of a token is news for every blocking query about them.
+//! Shares one serialized list of all tokens among concurrent requests. With 20,000 tokens the list is several
+//! megabytes, and every token change wakes all blocking queries on it.
 
 use std::{
     sync::{Arc, Weak},
@@ -16,14 +16,14 @@ use tokio::{
 
 use crate::http::error::HttpError;
 
-/// How long a list stands for the present: tokens end by time too.
+/// How long a cached list is valid. Tokens also expire without any change to the state.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// From so many bytes on, blocking queries get at most one new list each [`FRESH_FOR`].
+/// The list size in bytes from which blocking queries get at most one new list per [`FRESH_FOR`].
 const LONG_MIN: usize = 1 << 20;
-/// So many rows are written at once; others have work too.
+/// The number of rows to serialize before yielding to other tasks.
 const ROWS_AT_ONCE: usize = 256;
 
-/// What a list was made of.
+/// The state revisions, format and time for which a list was serialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Made {
     tokens: Revision,
@@ -32,10 +32,10 @@ struct Made {
     at: Instant,
 }
 
-/// The list that was made last. It is kept for as long as somebody is being sent it.
+/// A cache of the most recent token list. The list stays in memory only while a response is sending it.
 pub(crate) struct SharedLists {
     last: Mutex<Option<(Made, Weak<Vec<u8>>)>>,
-    /// Until when no other long one is made for who waits for changes.
+    /// The time until which blocking queries must wait before another large list is serialized.
     rest_until: watch::Sender<Instant>,
 }
 
@@ -46,7 +46,7 @@ impl Default for SharedLists {
 }
 
 impl SharedLists {
-    /// Waits until who waits for changes may have another list; whether it had to wait.
+    /// Waits until blocking queries may get a new list. Returns whether it had to wait.
     pub(crate) async fn rest(&self) -> bool {
         let until = *self.rest_until.borrow();
         let waits = until > Instant::now();
@@ -56,7 +56,7 @@ impl SharedLists {
         waits
     }
 
-    /// The list of this state: one that was just made, or `rows`, written now.
+    /// Returns the token list for `state`, either from the cache or by serializing `rows`.
     pub(crate) async fn list<R: Serialize>(
         &self,
         state: &State,
@@ -66,7 +66,7 @@ impl SharedLists {
         let now = Instant::now();
         let (tokens, policies) = (state.modified(&WatchKey::Tokens), state.modified(&WatchKey::Policies));
         let made = Made { tokens, policies, is_pretty, at: now };
-        // Held while it is written: who comes meanwhile gets the same.
+        // Hold the lock while serializing, so that concurrent requests reuse the result.
         let mut last = self.last.lock().await;
         let is_same = |last: &Made| Made { at: last.at, ..made } == *last && now.duration_since(last.at) < FRESH_FOR;
         if let Some(list) = last.as_ref().filter(|(last, _)| is_same(last)).and_then(|(_, list)| list.upgrade()) {
@@ -82,7 +82,7 @@ impl SharedLists {
     }
 }
 
-/// Rows as a JSON array, written some at a time.
+/// Serializes `rows` as a JSON array, and yields to the runtime between chunks.
 async fn in_parts<R: Serialize>(rows: &[R]) -> Result<Vec<u8>, HttpError> {
     let mut list = vec![b'['];
     for part in rows.chunks(ROWS_AT_ONCE) {

@@ -1,4 +1,4 @@
-//! Tokens as clients ask for them: what Consul's JSON says, checked against the state, before it is a token.
+//! Parses token requests in Consul's JSON format, and validates them against the state.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use uuid::Uuid;
 use super::links::{Identities, Link, identities, links, namespace, policies, roles};
 use crate::http::{error::HttpError, request::parameters::parse_uuid};
 
-/// The shortest life of a token that ends: Consul's `ACLTokenMinExpirationTTL`.
+/// The minimum TTL of an expiring token. It matches Consul's `ACLTokenMinExpirationTTL`.
 const EXPIRATION_MIN: Duration = Duration::from_secs(60);
-/// What Consul's clients send back as they read it, and what this server sets itself.
+/// Fields that the server sets. They are ignored in requests, because Consul clients send them back unchanged.
 const READ_ONLY: [&str; 6] =
     ["CreateTime", "Hash", "CreateIndex", "ModifyIndex", "ExpandedPolicies", "NamespaceDefaults"];
-/// What Consul's tokens may have and those of this version do not.
+/// Fields of Consul's tokens that carrack does not support.
 const NOT_HERE: [&str; 2] = ["Partition", "AuthMethodNamespace"];
 
-/// When a token shall end.
+/// The requested expiry of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expiration {
     Never,
@@ -32,27 +32,27 @@ enum Expiration {
     At(Timestamp),
 }
 
-/// A token as a client asks for it.
+/// A token as parsed from a request body.
 #[derive(Debug)]
 pub(crate) struct TokenDraft {
-    /// Its public id, if the client chose one.
+    /// The accessor id, if the client chose one.
     pub(crate) accessor: Option<Uuid>,
-    /// Its namespace, if the client names one.
+    /// The namespace, if the client specified one.
     pub(crate) namespace: Option<Name>,
-    /// Its secret, if the client chose one.
+    /// The secret, if the client chose one.
     pub(crate) secret: Option<Uuid>,
     description: String,
     policies: Vec<Link>,
     roles: Vec<Link>,
     identities: Identities,
     pub(crate) is_local: Option<bool>,
-    /// As it was read: only a login sets it.
+    /// The auth method that the client sent back. Only a login can set it.
     auth_method: Option<String>,
     expiration: Expiration,
 }
 
 impl TokenDraft {
-    /// Reads a body.
+    /// Parses a request body.
     pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
         let mut fields = Fields::of_body("the token", body)?;
         let draft = Self {
@@ -75,7 +75,7 @@ impl TokenDraft {
         Ok(draft)
     }
 
-    /// The new token that is asked for.
+    /// Validates the draft, and converts it into a new token.
     pub(crate) fn into_new(
         self,
         state: &State,
@@ -114,7 +114,8 @@ impl TokenDraft {
         })
     }
 
-    /// The token with what is asked for changed: description, links and identities are replaced, the rest must be as it is.
+    /// Applies the draft to `former`. The description, links and identities are replaced. All other fields must be
+    /// unchanged.
     pub(crate) fn into_changed(self, state: &State, former: &Token) -> Result<Token, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
         if self.accessor.is_some_and(|accessor| accessor != former.accessor.0) {
@@ -150,7 +151,7 @@ impl TokenDraft {
     }
 }
 
-/// A token links its namespace among its roles.
+/// Appends the record of `namespace` to `roles`, because a token stores its namespace as a role link.
 pub(crate) fn with_namespace(
     mut roles: Vec<RoleId>,
     state: &State,
@@ -160,7 +161,7 @@ pub(crate) fn with_namespace(
         return Ok(roles);
     }
     let unknown = || {
-        HttpError::BadRequest(format!("Namespace `{namespace}` does not exist: `carrack namespace create` makes one"))
+        HttpError::BadRequest(format!("Namespace `{namespace}` does not exist: create it with `carrack namespace create`"))
     };
     roles.push(state.namespace(namespace.as_str()).ok_or_else(unknown)?.id);
     Ok(roles)
@@ -176,12 +177,13 @@ impl Expiration {
     }
 }
 
-/// A UUID that a client chose; the text is never repeated, since it may be a secret.
+/// Parses a UUID that the client chose. Errors never quote the value, because it may be a secret.
 pub(crate) fn uuid(fields: &mut Fields, name: &'static str) -> Result<Option<Uuid>, HttpError> {
     uuid_or(fields, name, None)
 }
 
-/// The same for an accessor id: the anonymous token is written back with its own.
+/// Parses `AccessorID` like [`uuid()`], but also accepts the anonymous token's reserved id, which clients send when
+/// they update that token.
 fn accessor(fields: &mut Fields) -> Result<Option<Uuid>, HttpError> {
     uuid_or(fields, "AccessorID", Some(AccessorId::ANONYMOUS.0))
 }
@@ -211,7 +213,7 @@ fn expiration(fields: &mut Fields) -> Result<Expiration, HttpError> {
     }
 }
 
-/// Go's zero time, the year 1, becomes the epoch: no time.
+/// Parses an RFC 3339 time. Go's zero time (the year 1) becomes the epoch, which means that no time is set.
 fn point(text: &str) -> Result<Timestamp, HttpError> {
     let date = OffsetDateTime::parse(text, &Rfc3339);
     date.map(Timestamp::from_date_time)

@@ -1,4 +1,5 @@
-//! Tokens: made, read, changed, cloned, deleted. Secrets are in the answers that make them and nowhere else.
+//! Handlers that create, read, update, clone and delete ACL tokens. A secret appears only in the response that creates
+//! it.
 
 use std::sync::{Arc, LazyLock};
 
@@ -32,7 +33,7 @@ use crate::http::{
     response::Answer,
 };
 
-/// The id is not repeated: people paste secrets where accessor ids belong.
+/// This message omits the id, because users sometimes paste a secret in place of an accessor id.
 const NOT_FOUND: &str = "no token has this accessor ID";
 
 /// `GET /v1/acl/tokens`
@@ -51,10 +52,10 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     };
     let (mut view, mut index) = call.watched(WatchKey::Tokens).await?;
     let is_whole = policy.is_none() && role.is_none() && service.is_none() && method.is_none();
-    // What others are being sent too.
+    // An unfiltered list can be shared with concurrent requests.
     let is_shared = is_whole && !call.parameters.has_filter();
     if is_whole && call.parameters.index > 0 && call.edge.token_lists.rest().await {
-        // What has changed meanwhile is in the same answer.
+        // Read the state again, so that the response includes the changes made during the wait.
         view = call.view().await?;
         index = view.state().modified(&WatchKey::Tokens).0.max(index);
     }
@@ -65,7 +66,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_alive(token, call.now());
     let is_there = |token: &Token| namespaces.has(state.namespace_of(token).as_str());
     let record = namespaces.single().map(|name| state.namespace(name.as_str()).map(|record| record.id));
-    // A role has the tokens that link it, and a namespace is one: only those are looked at.
+    // Tokens are indexed by role, and a namespace is stored as a role, so use that index instead of a full scan.
     let tokens: Box<dyn Iterator<Item = &Arc<Token>> + Send> = match role.map(RoleId).map(Some).or(record) {
         Some(Some(role)) => Box::new(state.acl().tokens_of_role(role)),
         Some(None) => Box::new(std::iter::empty()),
@@ -83,7 +84,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     Ok(answer.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()).into_response())
 }
 
-/// A list that others are being sent too.
+/// A serialized token list that concurrent responses share.
 struct List(Arc<Vec<u8>>);
 
 impl AsRef<[u8]> for List {
@@ -121,15 +122,15 @@ pub(crate) async fn read_own(call: Call) -> Result<Response, HttpError> {
     Ok(answer.with_index(token.modified.0).with_freshness(view.freshness).into_response())
 }
 
-/// What a secondary cannot write.
-const GLOBAL_TOKEN: &str = "a token that holds in every datacenter (one that is not `Local`)";
+/// Names global tokens in the error that a secondary returns when it is asked to write one.
+const GLOBAL_TOKEN: &str = "a global token (one that is not `Local` and is valid in every datacenter)";
 
 /// `PUT /v1/acl/token`
 pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
     let draft = TokenDraft::read(&call.body)?;
     let view = call.committed_view().await?;
     if draft.is_local != Some(true) {
-        // Before its links are looked up: the primary may have made them meanwhile.
+        // Check this before resolving links, because they may exist in the primary and not be replicated here yet.
         view.state().only_in_primary(GLOBAL_TOKEN)?;
     }
     let (accessor, secret) = (draft.accessor, draft.secret);
@@ -143,7 +144,7 @@ pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
 
 /// `PUT /v1/acl/token/<accessor>/clone`
 pub(crate) async fn clone(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the clone", &call.body)?;
+    let mut fields = Fields::of_body("the clone request", &call.body)?;
     let description = fields.some_text("Description")?;
     fields.ignore(&["AccessorID", "SecretID", "Local", "CreateTime", "Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish()?;
@@ -151,7 +152,7 @@ pub(crate) async fn clone(call: Call) -> Result<Response, HttpError> {
     let former = found(&view, accessor(&call)?, call.now(), true)?;
     if former.is_anonymous() {
         return Err(HttpError::BadRequest(
-            "the anonymous token cannot be cloned: make a token with its policies".into(),
+            "the anonymous token cannot be cloned: create a new token with its policies".into(),
         ));
     }
     if former.auth_method.is_some() {
@@ -207,13 +208,13 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     call.yes()
 }
 
-/// Makes the token and answers it with its secret, this once.
+/// Creates the token, and returns the only response that contains its secret.
 pub(crate) async fn put_new(call: &Call, token: Token, secret: &Uuid) -> Result<Response, HttpError> {
     let index = make_new(call, &token).await?;
     answer_new(call, token, secret, index).await
 }
 
-/// Makes the token; the index of its entry.
+/// Creates the token, and returns the index of its log entry.
 pub(crate) async fn make_new(call: &Call, token: &Token) -> Result<u64, HttpError> {
     let command = Command::PutToken { expected: Revision::default(), token: token.clone() };
     let proposed = call.propose(command).await.map_err(|error| match error {
@@ -228,7 +229,8 @@ pub(crate) async fn make_new(call: &Call, token: &Token) -> Result<u64, HttpErro
     Ok(proposed.index)
 }
 
-/// The answer for a token that was made at `index`. Its times come from the state; if this server is too far behind, from here.
+/// Returns the response for a token that was created at `index`. Its times come from the state, or from `token` if this
+/// server has not applied the entry yet.
 pub(crate) async fn answer_new(call: &Call, token: Token, secret: &Uuid, index: u64) -> Result<Response, HttpError> {
     let applied = call.state_after(index).await;
     let made = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, call.now()));
@@ -246,17 +248,18 @@ fn accessor(call: &Call) -> Result<AccessorId, HttpError> {
     parse_uuid(call.text()).map(AccessorId).ok_or_else(|| not_uuid("token's accessor ID"))
 }
 
-/// The leader ends the tokens of service accounts that are gone: their descriptions say whose they are, and go on saying it.
+/// Rejects a description that changes the service account noted in it. The leader reads that note to delete the tokens
+/// of deleted service accounts.
 fn check_description(former: &Token, description: &str) -> Result<(), HttpError> {
     let account = former.auth_method.as_ref().and_then(|_| Account::noted(&former.description));
     if account.is_none() || account == Account::noted(description) {
         return Ok(());
     }
-    let text = "the Description of this token says of which service account it is, and the token ends with that account: leave what it says";
+    let text = "the Description of this token identifies its service account, so that the token is deleted with that account: keep that part of the Description unchanged";
     Err(HttpError::BadRequest(text.into()))
 }
 
-/// The token, if the caller may see or write those of its namespace.
+/// Returns the token if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn found(view: &View, accessor: AccessorId, now: Timestamp, is_written: bool) -> Result<&Token, HttpError> {
     // The anonymous token exists before it is first written. It belongs to `default`, and is authorized like any other token.
     static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);

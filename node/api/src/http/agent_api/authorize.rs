@@ -1,4 +1,5 @@
-//! `POST /v1/agent/connect/authorize`, decided on what the servers told last: the same question, decision and answer as a server's.
+//! Handles `POST /v1/agent/connect/authorize` on an agent, using the data that the servers sent last. The request, the
+//! decision logic and the response are the same as on a server.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,21 +21,22 @@ use crate::http::{
     response::Answer,
 };
 
-/// What the servers have told about a connection.
+/// The intentions and revocations that are needed to authorize a connection.
 pub(crate) struct Told {
     intentions: Arc<IntentionsBySource>,
     revoked: Arc<BTreeSet<Serial>>,
 }
 
 impl HostEdge {
-    /// What a connection is decided on; waits for a server where this agent does not follow it yet. `secret`: of a token that may see it.
+    /// Returns the data for authorizing a connection, and waits for a server if the agent has not subscribed to it yet.
+    /// `secret` is the secret of a token that may read the intentions.
     pub(crate) async fn told_of(&self, question: &Question, secret: Option<Uuid>) -> Result<Told, UnknownError> {
         let deadline = Instant::now() + RIGHTS_WITHIN;
         let intentions = self.followed.intentions(&question.target, secret, deadline).await?;
         Ok(Told { intentions, revoked: self.followed.revoked(deadline).await? })
     }
 
-    /// Remembers who wanted to reach whom, and what came of it.
+    /// Records the client, the target and the decision in the metrics and in the traffic report.
     pub(crate) fn see(&self, question: &Question, answered: &Authorized) {
         self.metrics.count_flow(&question.client, &question.target, answered.is_allowed);
         if let Some(client) = question.client.to_spiffe_id() {
@@ -42,13 +44,13 @@ impl HostEdge {
         }
     }
 
-    /// Decides, and counts it. `None`: no server has sent the bundle yet.
+    /// Authorizes the connection, and counts the decision. Returns `None` if no server has sent the bundle yet.
     pub(crate) fn decide(&self, question: &Question, told: &Told, request: Option<&Request>) -> Option<Authorized> {
         let bundle = self.followed.bundle()?;
         let revocation = question.serial.filter(|serial| told.revoked.contains(serial)).map(|serial| Revocation {
             serial,
             until: Timestamp::EPOCH,
-            // The servers tell agents which, not why: `carrack leaf revoked` shows it.
+            // Agents receive only the serial numbers. `carrack leaf revoked` shows the reasons.
             reason: String::new(),
             revoked_at: Timestamp::EPOCH,
             created: Revision(0),
@@ -89,7 +91,7 @@ pub(super) async fn answer(call: HostCall) -> Result<Response, HttpError> {
     call.expect(&question.needs()).await?;
     let secret = call.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
     let told = call.edge.told_of(&question, secret).await.map_err(of_unknown)?;
-    // What was waited for took its time: nothing of before a sleep decides, and no token that was deleted meanwhile asks.
+    // Check again after the wait: the agent may have been suspended, or the token may have been deleted.
     call.expect(&question.needs()).await?;
     question.check_client_path(|partner| {
         let is_named = question.client.source().is_some_and(|source| told.intentions.about(&source).next().is_some());

@@ -1,4 +1,4 @@
-//! What an agent says of itself: who it is, what it knows, and how it hears its servers.
+//! Routes that describe the agent: its identity, its cached data, and its connection to the servers.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use crate::http::{
     response::Answer,
 };
 
-/// `GET /v1/agent/self`: what clients read to learn the datacenter, and who may read this machine, about it.
+/// `GET /v1/agent/self`. Clients read it to learn the datacenter. A token with `agent:read` also gets details about
+/// this agent.
 pub(super) async fn about(call: HostCall) -> Result<Response, HttpError> {
     let (rights, own) = (call.rights().await?, &call.edge.identity);
     if Need::AgentRead(&own.node).check(rights.accessor, &rights.authorizer).is_err() {
@@ -42,15 +43,15 @@ pub(super) async fn about(call: HostCall) -> Result<Response, HttpError> {
 struct Cache {
     node_name: String,
     datacenter: String,
-    /// The server that is spoken to.
+    /// The server that the agent is connected to.
     server: Option<String>,
-    /// How long ago a server was heard.
+    /// The time since the last contact with a server.
     silent_seconds: Option<u64>,
-    /// Why none is spoken to, or was not at the last try.
+    /// The reason why the agent is not connected, or why its last attempt failed.
     trouble: Option<String>,
-    /// Why nothing is served now.
+    /// The reason why the agent currently refuses requests.
     not_serving: Option<String>,
-    /// How long it answers by what it knows while no server is heard; absent: always.
+    /// How long the agent serves cached data after its last contact with a server. Omitted if there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     staleness_max_seconds: Option<u64>,
     bundle_revision: Option<u64>,
@@ -71,10 +72,11 @@ struct CachedLeaf {
     failed_renewals: u32,
 }
 
-/// `GET /v1/carrack/agent/cache`: for whoever may read this agent.
+/// `GET /v1/carrack/agent/cache`. Requires `agent:read` while the agent is serving.
 pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
     let edge = &call.edge;
-    // What it knows is shown also while nothing is served: that is when it is looked for.
+    // An agent that is not serving cannot check tokens, but that is when operators need this route. It then responds
+    // without a token check, and omits the leaves.
     let not_serving = edge.followed.not_fresh().or_else(|| edge.too_stale());
     if not_serving.is_none() {
         call.expect_agent_read().await?;

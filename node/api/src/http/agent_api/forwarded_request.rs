@@ -1,4 +1,4 @@
-//! What a client of this host asks and the agent does not know: it goes to the server in use, and comes back as that has answered it.
+//! Sends a local client's request to the agent's current server, and returns the server's response unchanged.
 
 use std::time::Duration;
 
@@ -22,10 +22,11 @@ use tonic::{Code, Status};
 
 use crate::http::error::{HttpError, RETRY_AFTER};
 
-/// How long a client waits while no server is followed: an agent that has lost one has the next by then.
+/// How long a request waits while the agent has no server connection. It is long enough for a failover to another
+/// server.
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
 
-/// Has the server that the agent follows answer a request, within this time.
+/// Sends `request` to the agent's current server, and returns the response. Times out after `duration`.
 pub(crate) async fn call(
     link: &Link,
     followed: &Followed,
@@ -34,20 +35,20 @@ pub(crate) async fn call(
 ) -> Result<ForwardedResponse, HttpError> {
     let is_write = request.method != Method::GET;
     let channel = link.channel(REACHED_WITHIN).await.ok_or_else(|| {
-        let trouble = followed.heard().trouble.unwrap_or_else(|| "none has been asked yet".into());
+        let trouble = followed.heard().trouble.unwrap_or_else(|| "no server has been contacted yet".into());
         HttpError::NoServerReachable(trouble)
     })?;
     let client = CallsClient::new(channel).max_decoding_message_size(WAN_MESSAGE_BYTES_MAX);
     let mut client = client.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
     let answering = async {
         let mut answers = client.call(call_to_wire(&to_wire(request))).await?.into_inner();
-        answers.message().await?.ok_or_else(|| Status::unavailable("the server has ended without an answer"))
+        answers.message().await?.ok_or_else(|| Status::unavailable("the server closed the stream without a response"))
     };
     let answered = timeout(duration, answering).await;
-    let answered = answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server has not answered in time")));
+    let answered = answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not respond in time")));
     let answer = answered.map_err(|status| match status.code() {
         Code::Unimplemented => HttpError::NotOffered(
-            "the servers of this agent are of an older release, which answers this at their own ports alone".into(),
+            "the servers of this agent run an older release that does not accept forwarded requests; send the request directly to a server".into(),
         ),
         Code::ResourceExhausted => HttpError::RateLimited { retry_after: RETRY_AFTER },
         Code::InvalidArgument | Code::OutOfRange => HttpError::BadRequest(status.message().into()),
@@ -55,5 +56,5 @@ pub(crate) async fn call(
         _ => HttpError::Unavailable(reason(&status)),
     })?;
     let answered = called_from_wire(&answer).and_then(response_from_wire);
-    answered.map_err(|error| HttpError::Internal(format!("a server's answer cannot be read: {error}")))
+    answered.map_err(|error| HttpError::Internal(format!("the server's response cannot be read: {error}")))
 }

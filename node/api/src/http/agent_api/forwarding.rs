@@ -1,5 +1,5 @@
-//! What an agent does not know by itself, a server answers: on the agent's own connection, with the client's own token. So Consul's tools
-//! find every route at the agent of their host.
+//! Forwards the requests that an agent cannot serve itself to a server, over the agent's connection and with the
+//! client's own token. Consul tools can therefore use every route through their local agent.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -24,13 +24,13 @@ use crate::http::{
     vault::read_token,
 };
 
-/// The requests of one host that its servers answer at once: those that wait for a change, the others, and those without a token among
-/// either. The agent's connection carries 256, and leaves are asked for on it too.
+/// Returns the limits on concurrent forwarded requests: 128 blocking queries, 64 other requests, and 32 requests of
+/// either kind without a token. The agent's connection allows 256 streams, and leaf requests use it too.
 pub const fn at_once() -> Forwarding {
     Forwarding::of(128, 64, 32)
 }
 
-/// Has a request answered by the server that the agent follows.
+/// Forwards a request to the agent's current server.
 pub(super) async fn ask(edge: Arc<HostEdge>, request: Request) -> Result<Response, HttpError> {
     let unread = Unread::of(&request);
     let parameters = enter(&edge, &request).map_err(|error| error.before_body(&unread))?;
@@ -46,7 +46,7 @@ pub(super) async fn ask(edge: Arc<HostEdge>, request: Request) -> Result<Respons
 fn enter(edge: &HostEdge, request: &Request) -> Result<Parameters, HttpError> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
     if !peer.is_some_and(is_loopback) {
-        return Err(HttpError::PermissionDenied("an agent serves clients on its own machine alone".into()));
+        return Err(HttpError::PermissionDenied("an agent serves only clients on its own machine".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
     let mut parameters = Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())?;

@@ -1,4 +1,4 @@
-//! For monitoring an agent: whether it runs, whether it serves, and its metrics. But for Consul's form of these, without token.
+//! The agent's liveness, readiness and metrics routes. Only the Consul-format metrics route requires a token.
 
 use axum::{body::Body, http::StatusCode, response::Response};
 use carrack_authority::time::Timestamp;
@@ -14,12 +14,12 @@ use crate::http::{
     response::Answer,
 };
 
-/// `GET /livez`: the process answers.
+/// `GET /livez`: succeeds whenever the process responds.
 pub(super) async fn live(_call: HostCall) -> Result<Response, HttpError> {
     Ok(Answer::of(TEXT, Body::from("ok\n")).into_response())
 }
 
-/// `GET /readyz`: 503 with the reason until this agent serves.
+/// `GET /readyz`: returns 503 with the reason while the agent is not ready to serve.
 pub(super) async fn ready(call: HostCall) -> Result<Response, HttpError> {
     let followed = &call.edge.followed;
     match followed.not_fresh().or_else(|| followed.clock_trouble()) {
@@ -44,7 +44,7 @@ pub(super) async fn agent_metrics(call: HostCall) -> Result<Response, HttpError>
     consul_metrics::answer(&call.edge.metrics, call.edge.followed.now(), &call.parameters)
 }
 
-/// Shows what is read only when somebody looks.
+/// Updates the metrics that are computed only at scrape time.
 fn show(edge: &HostEdge) {
     let (heard, bundle) = (edge.followed.heard(), edge.followed.bundle());
     let servers = bundle.as_ref().map(|bundle| bundle.told.servers.as_slice()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Leaves with their keys, which were made here and never leave this host.
+//! Serves leaf certificates with their private keys. The agent generates the keys, and they never leave this host.
 
 use axum::response::Response;
 use carrack_authority::{acl::AccessorId, spiffe::Name};
@@ -21,7 +21,7 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
         let served = call.edge.leaves.leaf(token, &service).await.map_err(of_issue)?;
         let leaf = LeafAnswer::new(&service, &served.leaf);
         if leaf.is_news(&call.parameters) || Instant::now() >= deadline {
-            // Issuing took its time: the token is looked at again before anything is handed out.
+            // Authorize again before returning the key, because the token may have changed during issuance.
             entitled(&call, &service).await?;
             return leaf.respond(&call.parameters, served.is_hit.then(|| call.age()));
         }
@@ -32,7 +32,7 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
     }
 }
 
-/// The caller's token, if it may be the service.
+/// Checks that the caller's token has `service:write` on `service`, and returns its accessor id.
 async fn entitled(call: &HostCall, service: &Name) -> Result<AccessorId, HttpError> {
     call.expect(&[Need::ServiceWrite(service)]).await.map(|rights| rights.accessor)
 }

@@ -1,4 +1,4 @@
-//! The bundle, as the servers told it last: every verifier may have it.
+//! Serves the trust bundle that the servers sent last. The bundle is public, so no token is required.
 
 use axum::response::Response;
 use tokio::time::{Instant, timeout_at};
@@ -24,7 +24,7 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
         if let Some(answer) = bundle.answer(&call.parameters, Instant::now() >= deadline)? {
             return Ok(answer);
         }
-        // Whether one came or the time is over: it is looked at again.
+        // The next iteration handles both a new bundle and the timeout.
         drop(timeout_at(deadline, bundles.changed()).await);
     }
 }

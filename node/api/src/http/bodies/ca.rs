@@ -2,54 +2,47 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Consul's answer for the roots.
+/// The list of CA roots in Consul's JSON format.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Roots {
-    /// The active root's id.
     #[serde(rename = "ActiveRootID")]
     pub active_root_id: String,
-    /// The trust domain.
     pub trust_domain: String,
-    /// The roots.
     #[serde(default)]
     pub roots: Vec<RootEntry>,
 }
 
-/// A root as Consul shows it.
+/// A root certificate in Consul's JSON format.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct RootEntry {
-    /// The id.
     #[serde(rename = "ID")]
     pub id: String,
-    /// The name.
     #[serde(default)]
     pub name: String,
-    /// Consul's field has 64 bits: the low ones of the serial.
+    /// The low 64 bits of the serial number, because Consul's field is a 64-bit integer.
     #[serde(default)]
     pub serial_number: u64,
     #[serde(rename = "SigningKeyID", default)]
     pub signing_key_id: String,
     #[serde(default)]
     pub external_trust_domain: String,
-    /// The first second.
+    /// The start of the validity period.
     #[serde(default)]
     pub not_before: String,
-    /// The last second.
+    /// The expiry time.
     #[serde(default)]
     pub not_after: String,
-    /// The certificate in PEM.
+    /// The PEM-encoded certificate.
     pub root_cert: String,
-    /// Cross-signed certificates alone: issuers travel in leaf chains.
+    /// Only the cross-signed certificates. Issuer certificates are sent in each leaf's chain.
     pub intermediate_certs: Option<Vec<String>>,
-    /// Whether it is the active one.
+    /// Whether this is the active root.
     #[serde(default)]
     pub active: bool,
-    /// Its key's type.
     #[serde(default)]
     pub private_key_type: String,
-    /// Its key's size.
     #[serde(default)]
     pub private_key_bits: u32,
     #[serde(default)]
@@ -58,28 +51,27 @@ pub struct RootEntry {
     pub modify_index: u64,
 }
 
-/// `PUT /v1/carrack/sign`
+/// The response to `PUT /v1/carrack/sign`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct SignedCertificate {
-    /// The serial, in hexadecimal digits with colons.
+    /// The serial number, as colon-separated hexadecimal.
     #[serde(rename = "SerialNumber")]
     pub serial_number: String,
-    /// The leaf.
+    /// The PEM-encoded leaf certificate.
     #[serde(rename = "CertPEM")]
     pub cert_pem: String,
-    /// What stands between the leaf and a root.
+    /// The intermediate certificates between the leaf and a root.
     #[serde(rename = "ChainPEM")]
     pub chain_pem: String,
-    /// The roots to trust.
+    /// The trust bundle.
     #[serde(rename = "RootsPEM")]
     pub roots_pem: String,
-    /// The identity in the leaf.
     #[serde(rename = "SpiffeID")]
     pub spiffe_id: String,
-    /// The first second.
+    /// The start of the validity period.
     #[serde(rename = "ValidAfter", default)]
     pub valid_after: String,
-    /// The last second.
+    /// The expiry time.
     #[serde(rename = "ValidBefore", default)]
     pub valid_before: String,
 }
@@ -88,38 +80,38 @@ pub struct SignedCertificate {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct IssuanceEntry {
-    /// The place in the log.
+    /// The position of the record in the issuance log.
     pub sequence: u64,
-    /// The leaf's serial.
+    /// The leaf's serial number.
     pub serial: String,
     /// The identity in the leaf.
     pub identity: String,
-    /// The DNS names in it; servers of before name none.
+    /// The DNS names in the leaf. Older releases omit this field.
     #[serde(rename = "DNSNames", skip_serializing_if = "Vec::is_empty", default)]
     pub dns_names: Vec<String>,
-    /// What entitled it.
+    /// The credential that authorized the leaf.
     pub grant: String,
-    /// SHA-256 of its public key.
+    /// SHA-256 of the leaf's public key.
     pub public_key_digest: String,
     /// SHA-256 of the certificate.
     pub certificate_digest: String,
-    /// The first second.
+    /// The start of the validity period.
     pub not_before: String,
-    /// The last second.
+    /// The expiry time.
     pub not_after: String,
-    /// The issuer that signed it.
+    /// The key id of the issuer that signed the leaf.
     pub issuer: String,
-    /// Who keeps it.
+    /// The party that holds the leaf.
     pub holder: String,
-    /// When the proposal would have lapsed.
+    /// The time after which the state machine would have rejected the record.
     pub deadline: String,
-    /// The stamp of its log entry.
+    /// The cluster time of the record's Raft log entry.
     pub recorded_at: String,
-    /// The index of its log entry.
+    /// The index of the record's Raft log entry.
     pub index: u64,
-    /// The record that superseded it.
+    /// The sequence number of the record that superseded this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superseded_by: Option<u64>,
-    /// The head of the hash chain after it.
+    /// The head of the hash chain after this record.
     pub hash: String,
 }

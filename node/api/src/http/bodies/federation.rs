@@ -3,145 +3,140 @@
 use carrack_federation::secondary::StreamError;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/carrack/federation`
+/// The response to `GET /v1/carrack/federation`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Federation {
-    /// The datacenter that answered.
+    /// The responding datacenter.
     pub datacenter: String,
-    /// The primary.
+    /// The name of the primary datacenter.
     pub primary: String,
-    /// The trust domain.
     pub trust_domain: String,
-    /// The cluster's id.
     #[serde(default)]
     pub cluster_id: String,
-    /// Where its servers are reached.
+    /// The WAN addresses of the responding datacenter's servers.
     #[serde(default)]
     pub wan_addresses: Vec<String>,
     /// The other datacenters.
     #[serde(default)]
     pub datacenters: Vec<DatacenterEntry>,
-    /// In a secondary: how it stands with the primary.
+    /// The status of replication from the primary. Present only in a secondary.
     pub secondary: Option<SecondaryEntry>,
 }
 
-/// A datacenter.
+/// Another datacenter of the federation.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct DatacenterEntry {
-    /// The name.
     pub name: String,
-    /// The cluster's id.
     #[serde(default)]
     pub cluster_id: String,
-    /// Whether it is the primary.
+    /// Whether this datacenter is the primary.
     #[serde(default)]
     pub primary: bool,
-    /// Where its servers are reached.
+    /// The WAN addresses of the datacenter's servers.
     #[serde(default)]
     pub wan_addresses: Vec<String>,
-    /// When it joined, or was first heard of.
+    /// When the datacenter joined, or when the responding datacenter first learned of it.
     #[serde(default)]
     pub known_since: String,
-    /// `None` between two secondaries, which exchange no reports.
+    /// When the last message from the datacenter arrived. `None` between two secondaries, which exchange no reports.
     pub last_contact: Option<String>,
-    /// How long ago that was.
+    /// The age of `last_contact`.
     pub last_contact_seconds_ago: Option<u64>,
-    /// In the primary: the unexpired issuers that were signed for it.
+    /// The number of unexpired issuers that the primary has signed for the datacenter. Reported only by the primary.
     pub issuers: Option<usize>,
-    /// In the primary: when the last of them ends.
+    /// The expiry time of the datacenter's last issuer. Reported only by the primary.
     pub issuers_until: Option<String>,
-    /// In the primary: the feature level that it reads.
+    /// The highest feature level that the datacenter supports. Reported only by the primary.
     pub feature_level: Option<u32>,
-    /// In the primary: what it is not sent, because it would misread it.
+    /// The records that are not replicated to the datacenter, because it would misinterpret them. Reported only by the
+    /// primary.
     pub withheld: Option<WithheldCounts>,
 }
 
-/// What a datacenter is not sent, because it would misread it.
+/// The number of records that are not replicated to a datacenter, because its release would misinterpret them.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct WithheldCounts {
-    /// Policies.
     pub policies: usize,
-    /// Tokens.
     pub tokens: usize,
-    /// Intentions.
     pub intentions: usize,
 }
 
-/// How a secondary stands with the primary.
+/// The status of a secondary's replication from the primary.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct SecondaryEntry {
-    /// The primary.
+    /// The name of the primary datacenter.
     pub primary: String,
-    /// Until when it issues without the primary: the end of the last of this datacenter's live issuers, or of the time that it may go on
-    /// without hearing whether it is halted.
+    /// The time until which this datacenter can issue without the primary. It is the expiry of its last live issuer, or
+    /// the end of `ca.halt_staleness_max` if that comes first.
     pub issues_until: Option<String>,
-    /// In how many seconds that is.
+    /// The number of seconds until `issues_until`.
     #[serde(default)]
     pub issues_for_seconds: u64,
-    /// How long tokens of all datacenters are honoured after the primary was heard.
+    /// How long global tokens are accepted after the last contact with the primary.
     #[serde(default)]
     pub token_staleness_max: String,
-    /// How long it issues after the primary was heard.
+    /// How long this datacenter keeps issuing after the last contact with the primary.
     #[serde(default)]
     pub halt_staleness_max: String,
-    /// Whether that is over, so that nothing is issued.
+    /// Whether `halt_staleness_max` has elapsed, so that this datacenter issues nothing.
     #[serde(default)]
     pub halt_unknown: bool,
-    /// The tables that are followed.
+    /// The replication stream of each table.
     #[serde(default)]
     pub streams: Vec<StreamEntry>,
-    /// On another server than the leader: who leads, and alone knows what is told on the leader.
+    /// The current leader, if the responding server is not the leader. Only the leader reports the leader-only fields.
     pub leader: Option<String>,
-    /// On the leader: servers whose issuer the primary did not sign at the last try.
+    /// The servers whose last issuer request the primary did not sign. Leader only.
     #[serde(default)]
     pub unsigned_issuers: Vec<UnsignedIssuer>,
-    /// On the leader: why the primary does not know where this datacenter is now.
+    /// The error of the last attempt to send this datacenter's addresses and server CA to the primary. Leader only.
     pub unannounced: Option<String>,
-    /// On the leader: why the primary's roots are not taken over, and what to do.
+    /// The reason why this datacenter rejects the primary's roots, and what to do. Leader only.
     pub refused_roots: Option<String>,
-    /// On the leader: why the primary does not know where this datacenter is with the roots.
+    /// The error of the last attempt to report this datacenter's root rotation progress to the primary. Leader only.
     pub unstood: Option<String>,
-    /// The primary's tokens that are not honoured here, because a local one has their accessor id or secret; the first of them.
+    /// Global tokens that this datacenter ignores, because a local token has the same accessor id or secret. The list
+    /// may be truncated.
     #[serde(default)]
     pub hidden_tokens: Vec<HiddenTokenEntry>,
 }
 
-/// A token of the primary behind a local one.
+/// A global token that is shadowed by a local token.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct HiddenTokenEntry {
-    /// Its accessor id.
+    /// The accessor id of the global token.
     #[serde(rename = "AccessorID")]
     pub accessor: String,
-    /// The local one.
+    /// The accessor id of the local token.
     #[serde(rename = "LocalAccessorID")]
     pub local: String,
 }
 
-/// A table that a secondary follows.
+/// The replication status of one table in a secondary.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct StreamEntry {
-    /// Its name.
     pub table: String,
-    /// The primary's revision up to which it is here.
+    /// The primary's revision up to which the table is replicated.
     pub revision: u64,
-    /// Whether the whole table is being read.
+    /// Whether a full copy of the table is in progress.
     #[serde(default)]
     pub reading: bool,
-    /// When the primary was heard, by the log.
+    /// The last contact with the primary, as recorded in the Raft log.
     pub heard_at: Option<String>,
-    /// On the leader: whether the stream is open.
+    /// Whether the stream is open. Leader only.
     pub open: Option<bool>,
-    /// On the leader: how many revisions the primary was ahead when it was heard last, all tables together.
+    /// The number of revisions that the primary was ahead at the last contact. Revisions are counted across all tables.
+    /// Leader only.
     pub lag: Option<u64>,
-    /// On the leader: how long ago the primary was heard.
+    /// The time since the last contact with the primary. Leader only.
     pub silent_seconds: Option<u64>,
-    /// What is wrong.
+    /// The stream's current error.
     #[serde(with = "message", default)]
     pub trouble: Option<StreamError>,
 }
@@ -150,13 +145,11 @@ pub struct StreamEntry {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct UnsignedIssuer {
-    /// The server.
     pub node_name: String,
-    /// Why.
     pub reason: String,
 }
 
-/// A stream error is its message in JSON.
+/// Serializes a stream error as its message string.
 mod message {
     use serde::{Deserializer, Serializer};
 

@@ -4,245 +4,229 @@ use serde::{Deserialize, Serialize};
 
 use super::federation::SecondaryEntry;
 
-/// `GET /v1/carrack/status`
+/// The response to `GET /v1/carrack/status`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Status {
-    /// The datacenter.
     pub datacenter: String,
-    /// The trust domain.
     pub trust_domain: String,
-    /// The cluster's id.
     #[serde(default)]
     pub cluster_id: String,
-    /// The id of the server that answered.
+    /// The id of the responding server.
     pub node_id: u64,
-    /// The name of the server that answered.
+    /// The name of the responding server.
     pub node_name: String,
-    /// Its role.
+    /// The server's Raft role.
     pub role: String,
-    /// Its term.
+    /// The server's Raft term.
     pub term: u64,
-    /// The leader it knows.
+    /// The current leader, as known to the server.
     pub leader: Option<Leader>,
-    /// The last index in its log.
+    /// The last index in the server's Raft log.
     #[serde(default)]
     pub last_log_index: u64,
-    /// The last committed index it knows.
+    /// The last index that the server knows to be committed.
     #[serde(default)]
     pub committed_index: u64,
-    /// The last index it applied.
+    /// The last index that the server has applied.
     #[serde(default)]
     pub applied_index: u64,
-    /// The index of its last snapshot.
+    /// The last index in the server's latest snapshot.
     #[serde(default)]
     pub snapshot_index: u64,
-    /// The snapshots that are on their way to or from the server that answered.
+    /// The snapshots that the server is currently sending or receiving.
     #[serde(default)]
     pub snapshot_transfers: Vec<SnapshotTransfer>,
     /// The cluster's feature level.
     #[serde(default)]
     pub feature_level: u32,
-    /// The upgrade of servers that is under way.
+    /// The progress of a server upgrade, if one is in progress.
     pub upgrade: Option<UpgradeStatus>,
-    /// The log's time.
+    /// The cluster time.
     #[serde(default)]
     pub log_time: String,
-    /// Whether the leader has taken the clock of a majority.
+    /// Whether the leader has synchronized cluster time with the clocks of a majority.
     #[serde(default)]
     pub clock_ready: bool,
     /// Whether issuing is halted.
     #[serde(default)]
     pub halted: bool,
-    /// How many leaves were ever recorded.
+    /// The total number of leaves that were ever recorded.
     #[serde(default)]
     pub issuance_count: u64,
     /// The head of the issuance log's hash chain.
     #[serde(default)]
     pub issuance_head: String,
-    /// Unexpired records.
+    /// The number of unexpired records in the issuance log.
     #[serde(default)]
     pub issuance_live: usize,
-    /// Leaves that nothing supersedes.
+    /// The number of leaves that have not been superseded.
     #[serde(default)]
     pub current_leaves: usize,
-    /// The servers.
+    /// The servers of the datacenter.
     #[serde(default)]
     pub members: Vec<MemberEntry>,
-    /// In a secondary: how it stands with the primary.
+    /// The status of replication from the primary. Present only in a secondary.
     pub secondary: Option<SecondaryEntry>,
-    /// What agents have of the bundle.
+    /// The progress of distributing the trust bundle to agents.
     pub bundle: Option<BundleStatus>,
-    /// The CA.
     pub ca: Option<CaSummary>,
-    /// What an operator should look at.
+    /// The problems that need an operator's attention.
     #[serde(default)]
     pub problems: Vec<String>,
 }
 
-/// A server's id and name.
+/// The id and name of the Raft leader.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Leader {
-    /// The id.
     pub node_id: u64,
-    /// The name.
     pub node_name: String,
 }
 
-/// What agents have of the roots that verifiers trust.
+/// The progress of distributing the trust bundle to agents.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct BundleStatus {
-    /// The revision of the newest one.
+    /// The revision of the newest trust bundle.
     pub revision: u64,
-    /// What the servers said of their agents.
+    /// Each server's report on its agents.
     pub servers: Vec<Acknowledgement>,
 }
 
-/// What a server said of its agents.
+/// One server's report of which trust bundle its agents have.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Acknowledgement {
-    /// The name.
     pub node_name: String,
-    /// The newest bundle of which it said that all of its agents have it.
+    /// The newest bundle revision that all of the server's agents have received.
     pub acknowledged: Option<u64>,
     pub told_at: Option<String>,
     #[serde(default)]
     pub lagging_count: u64,
-    /// The first of the agents that lag.
+    /// The agents that do not have the newest bundle. The list may be truncated.
     #[serde(default)]
     pub lagging: Vec<String>,
 }
 
-/// The CA in a status.
+/// The summary of the CA in a status response.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct CaSummary {
     /// Whether there is an active root and an issuer.
     #[serde(default)]
     pub initialized: bool,
-    /// The active root's id.
     pub active_root_id: Option<String>,
-    /// The roots.
     #[serde(default)]
     pub roots: Vec<RootSummary>,
-    /// The issuers.
     #[serde(default)]
     pub issuers: Vec<IssuerSummary>,
-    /// The last failure of what leads the CA.
+    /// The current error of a failing background task on the responding server, excluding tasks for logins.
     pub last_error: Option<String>,
 }
 
-/// A root in a status.
+/// The summary of a root in a status response.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct RootSummary {
-    /// The id.
     pub id: String,
-    /// prepared, active or retired.
+    /// `prepared`, `active` or `retired`.
     #[serde(default)]
     pub phase: String,
-    /// Its end.
+    /// The expiry time.
     #[serde(default)]
     pub not_after: String,
 }
 
-/// An issuer in a status.
+/// The summary of an issuer in a status response.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct IssuerSummary {
-    /// The id.
     pub id: String,
-    /// The server that holds its key.
+    /// The server that holds the issuer's key.
     #[serde(default)]
     pub node_name: String,
-    /// The root that signed it.
+    /// The root that signed the issuer.
     #[serde(default)]
     pub root_id: String,
-    /// Its end.
+    /// The expiry time.
     #[serde(default)]
     pub not_after: String,
-    /// Its phase.
     #[serde(default)]
     pub phase: String,
 }
 
-/// A server, as lists show it.
+/// A server in a list of members.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct MemberEntry {
-    /// The id.
     pub node_id: u64,
-    /// The name.
     pub node_name: String,
-    /// Where other servers reach it.
+    /// The address at which other servers connect for Raft.
     #[serde(default)]
     pub raft_address: String,
     #[serde(default)]
     pub grpc_address: String,
-    /// leader, follower, learner, candidate or unknown.
+    /// `leader`, `follower`, `learner`, `candidate` or `unknown`.
     #[serde(default)]
     pub role: String,
-    /// Whether it votes.
+    /// Whether the server is a Raft voter.
     #[serde(default)]
     pub voter: bool,
-    /// Whether it is being removed.
+    /// Whether the server is being removed.
     #[serde(default)]
     pub leaving: bool,
-    /// The highest feature level it supports.
+    /// The highest feature level that the server supports.
     #[serde(default)]
     pub feature_level: u32,
-    /// The end of its server certificate.
+    /// The expiry time of the server's TLS certificate.
     pub certificate_expiry: Option<String>,
-    /// Whether the answering server reaches it.
+    /// Whether the responding server can reach this server.
     pub reachable: Option<bool>,
-    /// How many entries it is behind.
+    /// The number of log entries by which the server lags behind the leader.
     pub replication_lag: Option<u64>,
-    /// The accessor of the ACL token by which its join token was made, where that was recorded.
+    /// The accessor id of the ACL token that created the server's join token, if it was recorded.
     pub admitted_by: Option<String>,
 }
 
-/// A snapshot on its way.
+/// A snapshot transfer in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct SnapshotTransfer {
-    /// Who sends it.
+    /// The sending server.
     pub from_node: String,
-    /// Who receives it.
+    /// The receiving server.
     pub to_node: String,
-    /// The last entry of the log in it.
+    /// The last log index in the snapshot.
     pub last_index: u64,
-    /// What has left its sender, or has arrived where this server receives it.
+    /// The bytes sent so far, or received so far if the responding server is the receiver.
     pub bytes: u64,
-    /// What it has in all; only its sender knows.
+    /// The size of the snapshot. Only the sender knows it.
     pub bytes_total: Option<u64>,
-    /// How long it has been on its way.
+    /// The time since the transfer started.
     pub seconds: u64,
 }
 
-/// How far an upgrade is.
+/// The progress of a rolling upgrade.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct UpgradeStatus {
-    /// The level in use.
+    /// The cluster's current feature level.
     pub feature_level: u32,
-    /// The highest level that a server supports.
+    /// The highest feature level that any server supports.
     pub newest_feature_level: u32,
-    /// Whether the level can be raised now.
+    /// Whether the cluster's feature level can be raised now.
     pub can_finish: bool,
-    /// The servers that support less than that.
+    /// The servers that do not support `newest_feature_level`.
     #[serde(default)]
     pub older_servers: Vec<OlderServer>,
 }
 
-/// A server that cannot read what the newest ones would write.
+/// A server that does not support the newest feature level in the cluster.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct OlderServer {
-    /// The name.
     pub node_name: String,
-    /// The highest feature level it supports.
+    /// The highest feature level that the server supports.
     pub feature_level: u32,
 }

@@ -1,4 +1,4 @@
-//! What an operator does about a server that is in other hands.
+//! Handles an operator's report that a server is compromised.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -21,33 +21,37 @@ use serde::Serialize;
 
 use crate::http::{error::HttpError, request::context::Call};
 
-/// What was done.
+/// The response to a server revocation.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Revoked {
     #[serde(rename = "NodeID")]
     node: u64,
-    /// The issuers of the server, which sign nothing more, and whose leaves are refused.
+    /// The issuers that this request revoked. They can no longer sign, and their leaves are rejected.
     issuers: Vec<String>,
-    /// Whether the server is still one of its datacenter's: no rotation is begun before it was removed there.
+    /// Whether the server is still a member of its datacenter. The rotation starts only after the server is removed.
     is_member: bool,
-    /// The rotation to a root that the server has never had; none where the active root is such a one already, or something comes first.
+    /// The id of the rotation to a root whose key the server never had. `None` if the active root is already safe, or
+    /// if the rotation is blocked.
     rotation: Option<u64>,
-    /// What comes first, or is still to be done: the leader goes on with it by itself.
+    /// The blockers and remaining steps. The leader continues with them automatically.
     waits: Vec<String>,
 }
 
-/// `PUT /v1/carrack/ca/server-revocation`: in the primary for every datacenter. Its issuers are revoked at once; once it is removed, a
-/// rotation without a bridge leads away from the root, whose key a server of the primary had. The same may be said again.
+/// `PUT /v1/carrack/ca/server-revocation`: revokes a compromised server of any datacenter. Runs in the primary, and is
+/// idempotent.
+///
+/// The server's issuers are revoked immediately. A server of the primary also had the root key, so once it is removed,
+/// a rotation without cross-signing replaces the root.
 pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the server", &call.body)?;
+    let mut fields = Fields::of_body("the server revocation request", &call.body)?;
     let datacenter = fields.some_text("Datacenter")?;
     let (node, name) = (fields.index("NodeID")?, fields.some_text("NodeName")?);
     let reason = fields.text("Reason")?.unwrap_or_default();
     fields.finish()?;
     let view = call.committed_view().await?;
     let state = view.state();
-    state.only_in_primary("the revocation of a server's issuers")?;
+    state.only_in_primary("the revocation status of a server's issuers")?;
     let other = datacenter.as_deref().filter(|it| state.cluster().is_none_or(|own| own.datacenter.as_str() != *it));
     let named = match (other, name.as_deref()) {
         (Some(other), Some(name)) => remote_id_of(&call, state, find_datacenter(state, other)?, name),
@@ -56,12 +60,12 @@ pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     };
     let node = node.map(NodeId).or(named).ok_or_else(|| match &name {
         Some(name) => HttpError::NotFound(format!(
-            "no server `{}` is known in {}: `carrack members list` there shows the names; for a removed server, give its id",
+            "there is no server `{}` in {}: run `carrack members list` there to see the names; for a removed server, give its id",
             Given::new(name),
             other.map_or_else(|| "this datacenter".into(), |other| format!("datacenter {}", Given::new(other)))
         )),
         None => HttpError::BadRequest(
-            "NodeID is missing: `carrack members list` in the server's datacenter shows it".into(),
+            "NodeID is missing: run `carrack members list` in the server's datacenter to see it".into(),
         ),
     })?;
     let server = Server::find(state, datacenter.as_deref(), node)?;
@@ -72,11 +76,11 @@ pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
         call.propose(Command::ReportCompromise { datacenter, node, reason }).await?;
     }
     let issuers: Vec<KeyId> = server.issuers(state).into_iter().filter(is_left).collect();
-    log::warn!(datacenter = datacenter.as_deref(), %node, issuers = issuers.len(), accessor = view.caller.accessor().map(log::display), "an operator revokes a server");
+    log::warn!(datacenter = datacenter.as_deref(), %node, issuers = issuers.len(), accessor = view.caller.accessor().map(log::display), "an operator is revoking a server");
     for issuer in &issuers {
         let (issuer, reason, is_forced) = (*issuer, reason.clone(), true);
         match call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await {
-            // The leader has taken its root out of the bundle meanwhile.
+            // The leader has removed the issuer's root from the bundle in the meantime.
             Ok(_) | Err(HttpError::Rejected(Rejection::NotFound { .. })) => {}
             Err(error) => return Err(error),
         }
@@ -86,9 +90,9 @@ pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     let rotation = match is_exposed && !is_member {
         true => match begin_rotation(&call, state).await {
             Ok(rotation) => Some(rotation),
-            // The leader begins it as soon as it can, or has begun it meanwhile.
+            // The leader starts the rotation as soon as it can, or has already started it.
             Err(error) if is_recorded => {
-                log::info!("the rotation for a server in other hands does not begin now: {error}");
+                log::info!("cannot start the rotation for a compromised server now: {error}");
                 begun_since(state, call.committed_view().await?.state())
             }
             Err(error) => return Err(error),
@@ -102,19 +106,22 @@ pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&Revoked { node: node.0, issuers, is_member, rotation, waits })?.into_response())
 }
 
-/// The server of this datacenter with that name; the last one that was removed, if there is none any more.
+/// Returns the id of the server with this name in this datacenter. If no member has the name, returns the most recently
+/// added of the removed servers that had it.
 fn id_of(state: &State, name: &str) -> Option<NodeId> {
     let member = state.members().find(|member| member.name.as_str() == name).map(|member| member.node);
     let removed = state.removed_members().filter(|removed| removed.name.as_str() == name).map(|removed| removed.node);
     member.or_else(|| removed.max())
 }
 
-/// The server of another datacenter with that name. Without a current report, the name comes from the issuers signed for the server.
+/// Returns the id of the server with this name in another datacenter. Without a current report from that datacenter,
+/// the name is looked up in the issuers that were signed for its servers.
 fn remote_id_of(call: &Call, state: &State, datacenter: &Datacenter, name: &str) -> Option<NodeId> {
     let report = call.edge.context.reports().current(datacenter, call.now());
     let member = report.into_iter().flat_map(|report| report.servers).find(|server| server.node_name == name);
     member.map(|server| NodeId(server.node_id)).or_else(|| {
-        // The common name is `carrack issuer DATACENTER/SERVER KEY`, and ids only grow.
+        // The common name is `carrack issuer DATACENTER/SERVER KEY`. Node ids only increase, so the highest id is the
+        // newest server.
         let part = format!(" {}/{name} ", datacenter.name);
         let has_name =
             |facts: CertificateFacts| facts.subject.as_bytes().windows(part.len()).any(|it| it == part.as_bytes());
@@ -126,11 +133,12 @@ fn remote_id_of(call: &Call, state: &State, datacenter: &Datacenter, name: &str)
 
 fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, HttpError> {
     state.datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
-        HttpError::NotFound(format!("no datacenter `{}` is known: see `carrack federation list`", Given::new(name)))
+        HttpError::NotFound(format!("there is no datacenter `{}`: see `carrack federation list`", Given::new(name)))
     })
 }
 
-/// The rotation away from the root that the server may have had; one that was begun for that already is it.
+/// Starts a rotation away from the root whose key the server may have had, and returns its id. Reuses a running
+/// rotation that was started for a compromise.
 async fn begin_rotation(call: &Call, state: &State) -> Result<u64, HttpError> {
     if let Some(rotation) = state.rotation().filter(|rotation| rotation.cause == RotationCause::Compromise) {
         return Ok(rotation.id.0);
@@ -139,7 +147,8 @@ async fn begin_rotation(call: &Call, state: &State) -> Result<u64, HttpError> {
     Ok(call.propose(command).await?.index)
 }
 
-/// The rotation that leads away from the root that was active `before` because of a server in other hands. It may be over already.
+/// Returns the id of the compromise rotation that replaces the root that was active in `before`. The rotation may
+/// already have finished.
 fn begun_since(before: &State, now: &State) -> Option<u64> {
     let former = before.roots(Ca::Mesh).active()?.made.id;
     let last = now.last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
@@ -147,37 +156,35 @@ fn begun_since(before: &State, now: &State) -> Option<u64> {
     rotations.find(|it| it.cause == RotationCause::Compromise && it.former == former).map(|it| it.id.0)
 }
 
-/// What comes before the next step about a server in other hands, in words.
+/// Describes what the response to a compromised server is waiting for. Returns `None` if the response is complete.
 pub(crate) fn waits(state: &State, server: &CompromisedServer) -> Option<String> {
     let waits = match respond(state, server) {
         Next::Wait(waits) => waits,
         Next::Close => return None,
-        _ => return Some("the leader is at it".into()),
+        _ => return Some("the leader is performing the next step".into()),
     };
     let node = server.node;
     Some(match waits {
-        Waits::Removal => "it is to be removed, and is not yet: `carrack status` on the leader says why".into(),
+        Waits::Removal => "the server has not been removed yet: run `carrack status` on the leader to see why".into(),
         Waits::RemovalElsewhere(datacenter) => {
-            format!("it is still a server of {datacenter}: `carrack members remove {node}` there")
+            format!("the server is still a member of {datacenter}: run `carrack members remove {node}` in that datacenter")
         }
-        Waits::OwnRotation(id) => format!("rotation {id} leads to a root that it has never had"),
+        Waits::OwnRotation(id) => format!("rotation {id} is moving to a root whose key the server never had"),
         Waits::Rotation(id) => format!(
-            "rotation {id} is under way, and the one to a root that it has never had comes after it: `carrack ca resume` if that is paused, or \
-             `carrack ca rollback {id}`"
+            "rotation {id} is in progress, and must end before the rotation to a safe root can start: run `carrack ca resume` if it is paused, or cancel it with `carrack ca rollback {id}`"
         ),
         Waits::Clocks => {
-            "the log's time has moved on by more than a day at once: `carrack clock status` says whether it is wrong"
+            "cluster time has jumped forward by more than a day: run `carrack clock status` to check whether it is wrong"
                 .into()
         }
-        Waits::Halt => "issuing is halted: the root is rotated after `carrack ca unhalt`".into(),
+        Waits::Halt => "issuing is halted: the root will be rotated after `carrack ca unhalt`".into(),
         Waits::Room => format!(
-            "the bundle has {RETIRED_MAX} retired roots, leaves under each are in use, and there is no room for a root that it has never had: \
-             `carrack ca revoke --root ID --force` takes one out, and its leaves are refused until they are renewed"
+            "there is no room for a new root: the bundle has {RETIRED_MAX} retired roots, and each still has certificates in use. Remove one with `carrack ca revoke --root ID --force`; its certificates are then rejected until they are renewed"
         ),
     })
 }
 
-/// A server of this datacenter, or of another one.
+/// The server to revoke, which belongs to this or another datacenter.
 enum Server {
     Own(NodeId),
     Other(Name, NodeId),
@@ -188,7 +195,7 @@ impl Server {
         match self {
             Self::Own(_) => {
                 let cluster = state.cluster();
-                let cluster = cluster.ok_or_else(|| HttpError::Unavailable("this datacenter has not begun".into()))?;
+                let cluster = cluster.ok_or_else(|| HttpError::Unavailable("this datacenter is not bootstrapped yet".into()))?;
                 Ok(cluster.datacenter.clone())
             }
             Self::Other(datacenter, _) => Ok(datacenter.clone()),
@@ -199,7 +206,7 @@ impl Server {
         let own = state.cluster().map(|cluster| cluster.datacenter.clone());
         let unknown = || {
             HttpError::NotFound(format!(
-                "no server {node} is known there: `carrack members list` in its datacenter shows the ids"
+                "there is no server {node} in that datacenter: run `carrack members list` there to see the ids"
             ))
         };
         let Some(datacenter) = datacenter.filter(|name| own.as_ref().is_none_or(|own| own.as_str() != *name)) else {
@@ -218,7 +225,7 @@ impl Server {
         }
     }
 
-    /// Those that sign nothing more too.
+    /// Returns the ids of all of the server's issuers, including retired ones.
     fn issuers(&self, state: &State) -> Vec<KeyId> {
         match self {
             Self::Own(node) => state.issuers().filter(|it| it.node == *node).map(|it| it.id).collect(),

@@ -1,7 +1,9 @@
-//! The CA configuration with Consul's keys. Each key of a PUT replaces what was there and an absent one takes its default, except those
-//! of the root: absent, they stay. What means another root begins a rotation, which is waited for as long as Consul's clients expect.
-//! With a `ModifyIndex` it is compared and set, as with Consul; `cas` in the query does so for a configuration that was never changed too. No
-//! answer holds a key.
+//! Reads and writes the CA configuration, with Consul's field names. Responses never contain a private key.
+//!
+//! A PUT replaces every field. An absent field gets its default, except that the root's fields keep their values. A
+//! change that requires a new root starts a rotation, and the response waits for it as long as Consul clients expect.
+//! `ModifyIndex` makes the write a compare-and-set, as in Consul. The `cas` query parameter does the same, and also
+//! works for a configuration that was never changed.
 
 mod external_provider;
 mod update;
@@ -45,32 +47,35 @@ use crate::http::{
     response::Answer,
 };
 
-/// Consul's name of the provider whose root key the servers hold themselves; carrack's own is accepted beside it.
+/// Consul's name for the built-in provider, whose root key the servers hold. carrack's own name, `builtin`, is also
+/// accepted.
 const PROVIDER: &str = "consul";
 const PROVIDERS: [&str; 5] = [PROVIDER, "builtin", VAULT, HSM, AWS];
-/// Vault and OpenBao.
+/// The provider name for Vault and OpenBao.
 const VAULT: &str = "vault";
-/// AWS Private CA.
+/// The provider name for AWS Private CA.
 const AWS: &str = "aws-pca";
-/// HSMs.
+/// The provider name for HSMs.
 const HSM: &str = "pkcs11";
 
-/// Says that the next root may be without a bridge.
+/// The field that allows a rotation without cross-signing.
 const FLAG: &str = "ForceWithoutCrossSigning";
 
-/// How long a rotation is waited for.
+/// How long a request waits for a rotation to activate its root.
 const ACTIVATED_WITHIN: Duration = Duration::from_secs(30);
-/// How long the whole takes, reading and writing the log included: another datacenter may wait for it.
+/// The time limit of the whole request, including log reads and writes. Another datacenter may have forwarded the
+/// request and be waiting for it.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(36);
 
-/// Consul's form of the configuration.
+/// The CA configuration in Consul's JSON format.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Configuration {
     provider: String,
-    /// As it was written last, if that is known and still holds: Terraform compares it with what it wrote.
+    /// The configuration exactly as it was last written, if that is stored and still current. Terraform compares it
+    /// with what it wrote.
     config: Value,
-    /// What holds, with every key.
+    /// The effective configuration, with every field.
     effective: Keys,
     state: Option<()>,
     force_without_cross_signing: bool,
@@ -96,20 +101,20 @@ struct Keys {
     root_cert_ttl: String,
     #[serde(rename = "RotationPeriod", skip_serializing_if = "Option::is_none")]
     rotation_period: Option<String>,
-    /// The settings of a provider outside of the servers, without secrets.
+    /// The settings of an external CA provider, without secrets.
     #[serde(flatten)]
     outside: Map<String, Value>,
 }
 
-/// What a change would do.
+/// The effect that a configuration change would have.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Plan {
-    /// Whether it begins a rotation.
+    /// Whether the change starts a rotation.
     rotates: bool,
-    /// Whether a bridge leads from the active root to the next one.
+    /// Whether the active root would cross-sign the next one.
     bridged: bool,
-    /// What the next root is.
+    /// A description of the next root.
     next_root: Option<String>,
 }
 
@@ -117,7 +122,7 @@ struct Plan {
 pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let read = |view: &View| {
         let provider = configured(view.state());
-        // Right after it has joined a server cannot open the settings: it shows the rest.
+        // A server that has just joined cannot decrypt the provider settings yet, so it returns only the other fields.
         let settings = provider.and_then(|provider| call.edge.context.providers.outside().settings(provider).ok());
         shape(view.state(), settings.as_ref())
     };
@@ -161,7 +166,7 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
     let is_external = chosen.record.is_none()
         && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
     if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || is_external || chosen.moves_to.is_some()) {
-        // Before a provider is written for nothing.
+        // Check first, so that a rejected rotation does not leave an unused provider record behind.
         view.state().check_may_rotate()?;
         rotation.is_bridged =
             rotation.is_bridged && signs_bridge(&call, view.state(), wanted.without_cross_signing, FLAG).await?;
@@ -176,7 +181,7 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
             id = provider.id,
             place = provider.place,
             accessor = view.caller.accessor().map(log::display),
-            "an operator writes a CA provider"
+            "an operator is writing the settings of a CA provider"
         );
         call.propose(Command::PutOutsideProvider { expected, provider }).await?;
     }
@@ -184,7 +189,7 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
     if is_same && rotation.is_none() {
         describe(&call, stored.modified, &wanted).await;
         return match under_way(view.state()) {
-            // The same once more: its client did not hear how it ended.
+            // This repeats an earlier request whose client missed the response, so wait for the same rotation.
             Some(id) => activated(&call, id, began).await,
             None => Ok(Answer::empty().into_response()),
         };
@@ -195,7 +200,7 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
     log::warn!(
         rotates,
         accessor = view.caller.accessor().map(log::display),
-        "an operator changes the CA configuration"
+        "an operator is changing the CA configuration"
     );
     let proposed = call.propose(Command::SetCaConfig { expected, config, rotation_period, rotation }).await?;
     describe(&call, Revision(proposed.index), &wanted).await;
@@ -205,7 +210,8 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
     activated(&call, Revision(proposed.index), began).await
 }
 
-/// Keeps the words in which the configuration was written. The configuration holds without them.
+/// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is
+/// effective without it.
 async fn describe(call: &Call, expected: Revision, wanted: &Wanted) {
     let applied = call.edge.context.replica.state();
     if !applied.state.supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
@@ -213,13 +219,13 @@ async fn describe(call: &Call, expected: Revision, wanted: &Wanted) {
     }
     let keys = wanted.keys.clone();
     if let Err(error) = call.propose(Command::DescribeCaConfig { expected, keys }).await {
-        log::debug!(%error, "the words in which the CA configuration was written are not kept");
+        log::debug!(%error, "cannot store the original text of the CA configuration");
     }
 }
 
-/// The root that the configuration wants, if it is another one.
+/// Returns the request for the root that the new configuration would need if it causes a rotation.
 fn next_root(call: &Call, state: &State, wanted: &Wanted) -> Result<RootRequest, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
     Ok(RootRequest {
         key_kind: wanted.key(state.ca_config().config.key_kind)?.kind(),
         ttl: wanted.config.root_ttl,
@@ -228,27 +234,28 @@ fn next_root(call: &Call, state: &State, wanted: &Wanted) -> Result<RootRequest,
     })
 }
 
-/// The rotation that an earlier change of the configuration has begun, and that has not activated its root.
+/// Returns the id of the rotation that an earlier configuration change started, unless it has already activated its
+/// root.
 fn under_way(state: &State) -> Option<Revision> {
     let rotation = state.rotation()?;
     let is_of_configuration = rotation.cause == RotationCause::Configuration && rotation.activated_at.is_none();
     is_of_configuration.then_some(rotation.id)
 }
 
-/// The answer when a rotation has activated its root, or goes on for longer than clients wait.
+/// Waits until the rotation has activated its root, or for as long as clients wait, and returns the response.
 async fn activated(call: &Call, id: Revision, began: Instant) -> Result<Response, HttpError> {
     let deadline = (Instant::now() + ACTIVATED_WITHIN).min(began + ANSWERED_WITHIN);
     wait_for_activation(call, id, deadline).await?;
     Ok(Answer::empty().with_rotation(id.0).into_response())
 }
 
-/// A root that the operator supplies.
+/// A root that the operator supplied, classified against the trust bundle.
 enum Imported {
-    /// It is the active one already.
+    /// The root is already active.
     Active(KeyKind),
-    /// The rotation under way leads to it.
+    /// The running rotation will activate this root.
     UnderWay(KeyKind),
-    /// It is another one.
+    /// The root is new.
     New(Box<NewRoot>),
 }
 
@@ -267,7 +274,7 @@ fn import(
     wanted: &Wanted,
     (private_key, root_cert): &(Zeroizing<String>, String),
 ) -> Result<Imported, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
     let supplied = SuppliedRoot {
         private_key: private_key.clone(),
         root_cert: root_cert.clone(),
@@ -286,8 +293,7 @@ fn import(
             Some(root) if root.phase == RootPhase::Active => active_again(state, root),
             Some(root) if root.phase == RootPhase::Prepared => Ok(Imported::UnderWay(root.made.key_kind)),
             Some(_) => Err(HttpError::Conflict(format!(
-                "{refused}; it is a root that was left, and drains: `carrack ca rollback` makes the one before the active one active again, \
-                 any other one can be brought again when it has left the bundle"
+                "{refused}; this root is retired and still draining: `carrack ca rollback` reactivates the previous root, and any older root can be imported again after it has left the bundle"
             ))),
             None => Err(HttpError::BadRequest(refused.to_string())),
         },
@@ -295,27 +301,28 @@ fn import(
     }
 }
 
-/// Refuses a root whose key is banned, or that older servers, datacenters or agents could not read. Plans run this check too.
+/// Rejects a root whose key is banned, or that older servers, datacenters or agents could not read. Dry runs perform
+/// this check too.
 pub(crate) fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), HttpError> {
     state.check_not_banned(root)?;
     let facts = CertificateFacts::read(root.certificate.as_bytes());
-    let facts = facts.map_err(|error| HttpError::Internal(format!("the root cannot be read again: {error}")))?;
+    let facts = facts.map_err(|error| HttpError::Internal(format!("the imported root cannot be read: {error}")))?;
     Ok(state.require_readers_of_root(&facts)?)
 }
 
-/// The root of the bundle because of which one was refused that is the same: written again, as Consul's clients do with what they have in
-/// a file.
+/// Returns the root in the bundle if the supplied root was rejected only because it is that same root. Consul clients
+/// routinely write the same configuration file again.
 fn in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
     let SuppliedRootError::Certificates(SuppliedError::AlreadyHere { other, .. }) = refused else { return None };
     let root = state.roots(Ca::Mesh).find(other)?;
     (root_cert.trim().is_empty() || is_same_root(root_cert, &root.made, state.now())).then_some(root)
 }
 
-/// The active root is brought: nothing is to be done, unless a rotation leads away from it.
+/// Handles an import of the already active root. This is a no-op, or an error if a rotation is replacing that root.
 fn active_again(state: &State, root: &Root) -> Result<Imported, HttpError> {
     match state.rotation() {
         Some(rotation) if rotation.former == root.made.id => Err(HttpError::Conflict(format!(
-            "this root is the active one, and rotation {} leads away from it: `carrack ca rollback` takes that back",
+            "this root is already active, but rotation {} is replacing it: cancel the rotation with `carrack ca rollback`",
             rotation.id
         ))),
         _ => Ok(Imported::Active(root.made.key_kind)),
@@ -344,7 +351,7 @@ fn rotation_to(call: &Call, state: &State, root: WantedRoot, wanted: &Wanted) ->
     })
 }
 
-/// Waits a while until a rotation has activated its root; one that takes longer goes on by itself.
+/// Waits until the rotation has activated its root, or until `deadline`. A slower rotation continues in the background.
 async fn wait_for_activation(call: &Call, id: Revision, deadline: Instant) -> Result<(), HttpError> {
     let replica = &call.edge.context.replica;
     let mut root = None;
@@ -363,7 +370,7 @@ async fn wait_for_activation(call: &Call, id: Revision, deadline: Instant) -> Re
         }
         let seen = applied.state.modified(&WatchKey::Rotation);
         if let Err(error) = replica.wait_for(WatchKey::Rotation, seen, deadline).await {
-            log::debug!(%error, "a rotation is not waited for");
+            log::debug!(%error, "cannot watch a rotation; responding without waiting for it");
             break;
         }
     }
@@ -372,22 +379,20 @@ async fn wait_for_activation(call: &Call, id: Revision, deadline: Instant) -> Re
 
 fn given_up(id: Revision) -> HttpError {
     HttpError::Conflict(format!(
-        "rotation {id}, which this change began, was rolled back before it activated its root: the previous type of key applies again, and \
-         the other changes stay"
+        "rotation {id}, which this change started, was rolled back before it activated its root: the previous key type applies again, and the other changes remain in effect"
     ))
 }
 
-/// A secondary shows indexes of its own log, and what is written is compared in the primary's: one means nothing in the other, and
-/// equal numbers would be chance.
+/// Rejects a `ModifyIndex` in a secondary. A secondary returns indexes of its own log, but the write is compared with
+/// the primary's log, so any match would be a coincidence.
 fn check_index_is_of_primary(wanted: &Wanted, state: &State) -> Result<(), HttpError> {
     let (Some(index), Some(primary)) = (wanted.modify_index, state.primary()) else { return Ok(()) };
     Err(HttpError::BadRequest(format!(
-        "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter `{primary}`, whose indexes are \
-         others than those that are read here; read it and write it with `?dc={primary}`, or leave ModifyIndex out"
+        "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter `{primary}`, whose indexes differ from this datacenter's; read and write it with `?dc={primary}`, or omit ModifyIndex"
     )))
 }
 
-/// `settings`: those of the provider that is configured, if this server can open them.
+/// Builds the response body. `settings` are the configured provider's settings, if this server can decrypt them.
 fn shape(state: &State, settings: Option<&Settings>) -> Result<Configuration, HttpError> {
     let provider = configured(state);
     let (stored, rotation_period) = (state.ca_config(), state.rotation_period());

@@ -1,4 +1,4 @@
-//! The DNS names of services.
+//! Handlers that list and change the DNS names that are registered for services.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::http::{
     },
 };
 
-/// How often a change is decided anew because somebody else was faster.
+/// The maximum number of attempts when a change conflicts with concurrent writes.
 const TRIES: usize = 8;
 
 /// A service with its DNS names.
@@ -28,7 +28,7 @@ struct Entry {
     service: String,
     #[serde(rename = "DNSNames")]
     dns_names: Vec<String>,
-    /// The names that it had, while its leaves may have them.
+    /// Names that were removed from the service, but that its unexpired leaves may still contain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     released: Vec<Released>,
     create_index: u64,
@@ -76,7 +76,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     call.read(WatchKey::ServiceNames, read).await
 }
 
-/// What is to change.
+/// A requested change of a service's DNS names.
 struct Wanted {
     service: Name,
     add: BTreeSet<DnsName>,
@@ -86,24 +86,24 @@ struct Wanted {
 
 impl Wanted {
     fn read(body: &[u8], namespace: &Name) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the names", body)?;
+        let mut fields = Fields::of_body("the DNS names request", body)?;
         let service = fields.some_text("Service")?;
         let (add, remove) = (dns_names(fields.texts("Add")?)?, dns_names(fields.texts("Remove")?)?);
         let takes_over = fields.flag("TakeOver")?.unwrap_or_default();
         fields.finish()?;
         let service =
-            service.ok_or_else(|| HttpError::BadRequest("Service is missing: the name of a service".into()))?;
+            service.ok_or_else(|| HttpError::BadRequest("Service is missing: set it to the name of a service".into()))?;
         let service = authorization::service("Service", &service, namespace)?;
         if add.is_empty() && remove.is_empty() {
-            return Err(HttpError::BadRequest("Add and Remove are missing: a list of DNS names in one of them".into()));
+            return Err(HttpError::BadRequest("Add and Remove are both missing: set at least one of them to a list of DNS names".into()));
         }
         if let Some(both) = add.intersection(&remove).next() {
-            return Err(HttpError::BadRequest(format!("the DNS name `{both}` is in Add and in Remove")));
+            return Err(HttpError::BadRequest(format!("the DNS name `{both}` is in both Add and Remove")));
         }
         Ok(Self { service, add, remove, takes_over })
     }
 
-    /// The command that does it, on this state.
+    /// Returns the command that applies this change to `state`.
     fn command(&self, state: &State) -> Command {
         let found = state.named_services().of(&self.service).filter(|found| !found.names.is_empty());
         let had = found.map(|found| found.names.clone()).unwrap_or_default();
@@ -116,7 +116,7 @@ impl Wanted {
     }
 }
 
-/// Hosts have no letter case (RFC 4343).
+/// Parses DNS names, and converts them to lowercase because they are case-insensitive (RFC 4343).
 fn dns_names(texts: Vec<String>) -> Result<BTreeSet<DnsName>, HttpError> {
     let name = |text: String| text.trim().to_ascii_lowercase().parse::<DnsName>();
     texts.into_iter().map(name).collect::<Result<_, _>>().map_err(|error| HttpError::BadRequest(error.to_string()))

@@ -1,4 +1,5 @@
-//! The issuance log, page by page: everything that its hash chain covers, so that a reader can check it.
+//! Serves the issuance log in pages. A record includes every field that the hash chain covers, so that a client can
+//! verify the chain.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::http::{bodies::ca::IssuanceEntry, error::HttpError, request::context::Call};
 
-/// The most records of one answer: about 700 KiB.
+/// The maximum number of records in one response, which is then about 700 KiB.
 const PAGE_RECORDS_MAX: u64 = 1000;
 
 #[derive(Debug, Serialize)]
@@ -20,8 +21,8 @@ struct Page {
     records: Vec<IssuanceEntry>,
 }
 
-/// `GET /v1/carrack/issuance`: with an index it waits only while nothing is recorded after `after`, so that a reader who is
-/// behind gets the next page at once.
+/// `GET /v1/carrack/issuance`. A blocking query waits only while there is no record after `after`, so a client that is
+/// behind gets the next page immediately.
 pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let after = call.parameters.number("after")?.unwrap_or(0);
     let limit = call.parameters.number("limit")?.unwrap_or(PAGE_RECORDS_MAX).clamp(1, PAGE_RECORDS_MAX);

@@ -1,4 +1,4 @@
-//! JWT-SVIDs, and the keys by which others verify them.
+//! Handlers that issue JWT-SVIDs, and that publish and revoke their verification keys.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -26,9 +26,9 @@ use crate::http::{
     },
 };
 
-/// Where OpenID's clients look first.
+/// The path of the OpenID Connect discovery document.
 pub(crate) const CONFIGURATION: &str = "/.well-known/openid-configuration";
-/// Where it sends them for the keys.
+/// The path of the JSON Web Key Set, which the discovery document links to.
 pub(crate) const KEYS: &str = "/.well-known/jwks.json";
 
 #[derive(Serialize)]
@@ -41,22 +41,22 @@ struct Signed {
     expires_at: String,
 }
 
-/// `PUT /v1/carrack/jwt-svid`: what the token may be is decided as for a leaf.
+/// `PUT /v1/carrack/jwt-svid`. The request is authorized like a request for a leaf.
 pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
     let bad = |text: String| HttpError::BadRequest(text);
     let mut fields = Fields::of_body("the request", &call.body)?;
     let (named, audiences, ttl) = (fields.some_text("Service")?, fields.texts("Audience")?, fields.span("TTL")?);
     fields.finish()?;
-    let named = named.ok_or_else(|| bad("Service is missing: the service that the JWT-SVID is for".into()))?;
+    let named = named.ok_or_else(|| bad("Service is missing: set it to the service that the JWT-SVID is for".into()))?;
     let service = service("Service", &named, &call.namespace()?)?;
     if audiences.is_empty() || audiences.iter().any(String::is_empty) {
-        return Err(bad("Audience is missing: a list with the names of those who will read the JWT-SVID".into()));
+        return Err(bad("Audience is missing: set it to a list of the intended recipients of the JWT-SVID".into()));
     }
     if audiences.len() > AUDIENCES_MAX || audiences.iter().any(|audience| audience.len() > AUDIENCE_BYTES_MAX) {
-        let most = format!("at most {AUDIENCES_MAX} audiences of {AUDIENCE_BYTES_MAX} bytes are allowed");
-        return Err(bad(format!("Audience is refused: {most}")));
+        let most = format!("at most {AUDIENCES_MAX} audiences of up to {AUDIENCE_BYTES_MAX} bytes each are allowed");
+        return Err(bad(format!("Audience is invalid: {most}")));
     }
-    // No commit stands between this server's state and the signature, as it does for a leaf.
+    // Unlike a leaf, a JWT-SVID is not checked again by a commit, so the local state must have caught up.
     let context = &call.edge.context;
     context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await.map_err(of_read)?;
     let accessor = call.local_view()?.token()?.accessor;
@@ -66,7 +66,7 @@ pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&Signed { svid: svid.text, spiffe_id, expires_at })?.with_secret().into_response())
 }
 
-/// A key as operators see it.
+/// A JWT signing key in the list for operators.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Key {
@@ -78,7 +78,7 @@ struct Key {
     algorithm: &'static str,
     signs_until: String,
     published_until: String,
-    /// The datacenters that do not publish it yet.
+    /// The datacenters that have not published the key yet.
     unconfirmed: Vec<String>,
     create_index: u64,
     modify_index: u64,
@@ -106,18 +106,18 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     call.read(WatchKey::JwtKeys, read).await
 }
 
-/// `DELETE /v1/carrack/jwt-keys/<id>`: what the key has signed counts no more.
+/// `DELETE /v1/carrack/jwt-keys/<id>`: revokes a key, so that the JWT-SVIDs that it signed are rejected.
 pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     let key: KeyId = call.text().parse().map_err(|_| {
-        HttpError::BadRequest("the id of a key has 40 hexadecimal digits: `carrack jwt keys` shows them".into())
+        HttpError::BadRequest("a key id must have 40 hexadecimal digits: run `carrack jwt keys` to list the ids".into())
     })?;
     let view = call.committed_view().await?;
-    view.state().only_in_primary("a key of JWT-SVIDs")?;
+    view.state().only_in_primary("a JWT signing key")?;
     if view.state().jwt_key(&key).is_none() {
-        return Err(HttpError::NotFound(format!("there is no key {} of JWT-SVIDs", jwk::key_id(&key))));
+        return Err(HttpError::NotFound(format!("there is no JWT signing key {}", jwk::key_id(&key))));
     }
     call.propose(Command::DeleteJwtKey { key }).await?;
-    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a key of JWT-SVIDs is revoked");
+    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a JWT signing key is revoked");
     call.yes()
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
 pub(crate) async fn configuration(call: Call) -> Result<Response, HttpError> {
     let issuer = call.edge.context.svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
-            "this server has no `jwt.issuer`: set it to the https:// URL at which clients of OpenID reach this path"
+            "`jwt.issuer` is not set on this server: set it to the https:// URL at which OpenID Connect clients reach this path"
                 .into(),
         )
     })?;

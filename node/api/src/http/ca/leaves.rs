@@ -1,4 +1,5 @@
-//! The leaves of this datacenter that have not ended, from its issuance log; and those that are revoked, in all datacenters.
+//! Handlers that list this datacenter's unexpired leaves from its issuance log, and that list and revoke leaves for all
+//! datacenters.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -19,14 +20,14 @@ use crate::http::{
     request::{authorization::service, context::Call},
 };
 
-/// The most leaves of one answer: about 400 KiB.
+/// The maximum number of leaves in one response, which is then about 400 KiB.
 const LEAVES_SHOWN_MAX: usize = 1000;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Leaves {
     leaves: Vec<LeafEntry>,
-    /// Whether more than are shown fit what was asked for.
+    /// Whether the list is truncated because more leaves match.
     is_cut: bool,
 }
 
@@ -41,12 +42,12 @@ struct LeafEntry {
     root: Option<String>,
     not_after: String,
     sequence: u64,
-    /// Whether a newer leaf of the same holder has taken its place.
+    /// Whether a newer leaf of the same holder has replaced this one.
     superseded: bool,
     revoked: bool,
 }
 
-/// What leaves are asked for.
+/// The filters of a request to list leaves.
 #[derive(Debug, Default)]
 struct Wanted {
     service: Option<String>,
@@ -108,7 +109,7 @@ fn root_of(state: &State, record: &IssuanceRecord) -> Option<String> {
     state.issuer(&record.issuance.issuer).map(|issuer| issuer.root.to_string())
 }
 
-/// `GET /v1/carrack/leaves`: the newest first.
+/// `GET /v1/carrack/leaves`. Lists the newest leaves first.
 pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let wanted = Wanted::read(&call)?;
     let view = call.view().await?;
@@ -170,10 +171,11 @@ fn revocation(revoked: &Revocation) -> RevocationEntry {
     }
 }
 
-/// `GET /v1/carrack/revocation?serial=<serial>`: whether a leaf is revoked, for whoever keeps it. Verifiers are told the same.
+/// `GET /v1/carrack/revocation?serial=<serial>`: lets the holder of a leaf check whether it is revoked. Verifiers
+/// receive the same information.
 pub(crate) async fn revocation_of(call: Call) -> Result<Response, HttpError> {
     let number = call.parameters.text("serial");
-    let serial = serial(number.ok_or_else(|| HttpError::BadRequest("serial is missing".into()))?)?;
+    let serial = serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
     call.read(WatchKey::Revocations, |view| {
         let is_revoked = view.state().revocations().of_serial(&serial).is_some();
         Ok(json!({ "SerialNumber": serial.to_string(), "Revoked": is_revoked }))
@@ -181,8 +183,8 @@ pub(crate) async fn revocation_of(call: Call) -> Result<Response, HttpError> {
     .await
 }
 
-/// `PUT /v1/carrack/revocation`: in the primary for every datacenter. When the leaf ends, the datacenter knows that issued it; the
-/// primary is told.
+/// `PUT /v1/carrack/revocation`: revokes a leaf in all datacenters. Runs in the primary. Only the issuing datacenter
+/// knows when the leaf expires, so the request must give `NotAfter` for a leaf from a secondary.
 pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the revocation", &call.body)?;
     let number = fields.some_text("SerialNumber")?;
@@ -194,7 +196,7 @@ pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     let until = until.map(|text| {
         let date = OffsetDateTime::parse(&text, &Rfc3339);
         date.map(Timestamp::from_date_time).map_err(|_| {
-            HttpError::BadRequest("NotAfter is no time in the form of RFC 3339, such as 2027-01-31T12:00:00Z".into())
+            HttpError::BadRequest("NotAfter must be an RFC 3339 time, such as 2027-01-31T12:00:00Z".into())
         })
     });
     let view = call.committed_view().await?;
@@ -204,7 +206,7 @@ pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
         (None, Some(recorded)) if view.state().primary().is_none() => recorded,
         (None, Some(recorded)) => {
             return Err(HttpError::BadRequest(format!(
-                "NotAfter is missing: a revocation is written in the primary, which does not know that this leaf ends {recorded}"
+                "NotAfter is missing: revocations are written in the primary, which does not know that this leaf expires at {recorded}"
             )));
         }
         (None, None) => {
@@ -219,13 +221,13 @@ pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     call.yes()
 }
 
-/// A serial as certificates and answers write it: pairs of hexadecimal digits with colons, or without.
+/// Parses a serial number: pairs of hexadecimal digits, with or without colons.
 pub(crate) fn serial(text: &str) -> Result<Serial, HttpError> {
     let bad = || {
-        HttpError::BadRequest("a serial number is 1 to 20 pairs of hexadecimal digits, with or without colons".into())
+        HttpError::BadRequest("a serial number must be 1 to 20 pairs of hexadecimal digits, with or without colons".into())
     };
     let mut digits: String = text.chars().filter(|character| *character != ':').collect();
-    // As numbers are printed, without a zero in front.
+    // Tools that print the serial as a number omit the leading zero.
     if !text.contains(':') && !digits.len().is_multiple_of(2) {
         digits.insert(0, '0');
     }

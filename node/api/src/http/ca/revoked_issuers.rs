@@ -1,4 +1,5 @@
-//! Issuers that sign nothing more, in any datacenter, and whose leaves are refused.
+//! Handlers that list and revoke issuers of any datacenter. A revoked issuer can no longer sign, and its leaves are
+//! rejected.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -43,7 +44,8 @@ fn entry(revoked: &RevokedIssuer) -> RevokedIssuerEntry {
     }
 }
 
-/// `PUT /v1/carrack/issuer-revocation`: in the primary for every datacenter. The issuer's server makes itself another one.
+/// `PUT /v1/carrack/issuer-revocation`: revokes an issuer of any datacenter. Runs in the primary. The issuer's server
+/// then requests a new issuer.
 pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the revocation", &call.body)?;
     let issuer = fields.some_text("IssuerID")?;
@@ -60,7 +62,8 @@ pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     call.yes()
 }
 
-/// Explains the outage that a revoked issuer under `root` causes, and the steps that end it. `None` if there is no such issuer.
+/// Explains the outage that a revoked issuer under `root` causes, and the steps that end it. Returns `None` if there is
+/// no such issuer.
 pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
     state.revoked_issuers().all().find(|revoked| revoked.root == id)?;
@@ -91,11 +94,11 @@ pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
     ))
 }
 
-/// A key id as answers write it: 20 pairs of hexadecimal digits, with or without colons.
+/// Parses a key id: 20 pairs of hexadecimal digits, with or without colons.
 pub(crate) fn key_id(field: &str, text: &str) -> Result<KeyId, HttpError> {
     text.parse().map_err(|_| {
         let text = format!(
-            "{field} is not an id as `carrack status` and `carrack ca status` show them: 20 pairs of hexadecimal digits"
+            "{field} is not a valid id: expected 20 pairs of hexadecimal digits, as shown by `carrack status` and `carrack ca status`"
         );
         HttpError::BadRequest(text)
     })

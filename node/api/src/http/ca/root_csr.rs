@@ -1,4 +1,5 @@
-//! A root whose certificate a company's own CA signs, wherever that is: the servers or an HSM make the key, and nobody has it in a file.
+//! Handlers for a root that an organization's own CA signs: create a CSR, then import the certificate. The servers or
+//! an HSM generate the key, so it never exists in an operator's file.
 
 use axum::response::Response;
 use carrack_authority::{
@@ -27,10 +28,10 @@ use crate::http::{
     request::context::{Call, View},
 };
 
-/// The place of a key that no provider outside has.
+/// The location that messages show for a key that the built-in provider holds.
 const ON_SERVERS: &str = "the servers";
 
-/// A request that waits for its certificate.
+/// A pending root CSR, which is waiting for its certificate.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Requested {
@@ -41,7 +42,7 @@ struct Requested {
     #[serde(rename = "CSR")]
     csr: String,
     trust_domain: String,
-    /// The root must live for so long, or longer.
+    /// The root certificate must be valid at least until this time.
     needed_until: String,
     requested_at: String,
 }
@@ -71,13 +72,13 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
 fn found(state: &State) -> Result<&RequestedRoot, HttpError> {
     let requested = state.requested_root().map(|requested| &**requested);
     requested.ok_or_else(|| {
-        HttpError::NotFound("no root waits for its certificate: `carrack ca csr` makes a key and its request".into())
+        HttpError::NotFound("there is no pending root CSR: create a key and a CSR with `carrack ca csr`".into())
     })
 }
 
-/// `PUT /v1/carrack/ca/root-request`: makes a key and its request, or answers the one that waits.
+/// `PUT /v1/carrack/ca/root-request`: generates a key and a CSR, or returns the pending CSR.
 pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the request for a root", &call.body)?;
+    let mut fields = Fields::of_body("the root CSR request", &call.body)?;
     let key_kind = fields.some_text("KeyType")?.map(|text| text.parse::<KeyKind>()).transpose();
     let key_kind = key_kind.map_err(|error| HttpError::BadRequest(format!("KeyType: {error}")))?;
     let asked = fields.some_text("Provider")?.map(|provider| provider.to_lowercase());
@@ -86,7 +87,7 @@ pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
     fields.finish()?;
     let mut config = Fields::of_value("Config", config)?;
     if asked.is_none() && ["Module", "TokenLabel", "KeyLabel"].iter().any(|key| config.has(key)) {
-        let text = "the settings are an HSM's, and nothing says that the key is to be in one: add Provider=pkcs11";
+        let text = "Config contains HSM settings, but no provider is set: add Provider=pkcs11";
         return Err(HttpError::BadRequest(text.into()));
     }
     let settings = read_settings(&provider, &mut config)?;
@@ -100,13 +101,12 @@ pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
         let waits_in = place(state, waiting);
         let asked = asked.map(|_| settings.as_ref().map_or_else(|| ON_SERVERS.to_owned(), Settings::place));
         let kind = state.outside_provider(&waiting.provider).map(|provider| provider.kind.as_str());
-        // Without its settings the one is meant that has the key.
+        // A provider name without valid settings refers to the provider that already holds the key.
         let is_meant = settings.as_ref().is_some_and(|it| Some(it.kind()) == kind && it.check().is_err());
         let other_place = asked.filter(|asked| *asked != waits_in && !is_meant);
         if let Some(other) = other_key.or(other_place) {
             return Err(HttpError::Conflict(format!(
-                "a request for a root waits already, with a key of the type {} in {waits_in}, and you ask for {other}: bring its certificate with \
-                 `carrack ca import`, or discard it with `carrack ca csr --discard`",
+                "a root CSR is already pending (key type {}, key location: {waits_in}), but this request specifies {other}: import the pending CSR's certificate with `carrack ca import`, or discard it with `carrack ca csr --discard`",
                 waiting.key_kind
             )));
         }
@@ -132,29 +132,29 @@ pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
     if let Some(former) = state.requested_root() {
         call.propose(Command::DeleteRequestedRoot { key: former.key }).await?;
     }
-    log::warn!(key = %requested.key, accessor = view.caller.accessor().map(log::display), "an operator requests a certificate for a root");
+    log::warn!(key = %requested.key, accessor = view.caller.accessor().map(log::display), "an operator is creating a CSR for a root");
     let command = Command::PutRequestedRoot { expected: Revision::default(), requested: Box::new(requested.clone()) };
     call.propose(command).await?;
     Ok(call.json(&Requested::of(&requested, state))?.into_response())
 }
 
-/// Where the key of a request lies, for people.
+/// Returns the human-readable location of the CSR's private key.
 fn place(state: &State, requested: &RequestedRoot) -> String {
     state.outside_provider(&requested.provider).map_or_else(|| ON_SERVERS.to_owned(), |provider| provider.place.clone())
 }
 
-/// Whether its root was published: then the request has done its work.
+/// Returns whether a root with the CSR's key is in the trust bundle, which means that the CSR is no longer pending.
 fn is_in_bundle(state: &State, requested: &RequestedRoot) -> bool {
     let facts = |certificate: &carrack_authority::key::Der| CertificateFacts::read(certificate.as_bytes());
     let bundle = state.roots(Ca::Mesh).bundle();
     bundle.iter().any(|root| facts(&root.made.certificate).is_ok_and(|facts| facts.public_key.id == requested.key))
 }
 
-/// `DELETE /v1/carrack/ca/root-request`: discards the key.
+/// `DELETE /v1/carrack/ca/root-request`: discards the pending CSR and its key.
 pub(crate) async fn discard(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let key = found(view.state())?.key;
-    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "an operator discards the key of a requested root");
+    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "an operator is discarding the key of a pending root CSR");
     call.propose(Command::DeleteRequestedRoot { key }).await?;
     call.yes()
 }
@@ -173,12 +173,14 @@ struct ImportPlan {
     bridged: bool,
 }
 
-/// `PUT /v1/carrack/ca/root-certificate`: begins the rotation to the root whose certificate has come.
+/// `PUT /v1/carrack/ca/root-certificate`: imports the certificate for the pending CSR, and starts a rotation to that
+/// root.
 pub(crate) async fn import(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the root's certificate", &call.body)?;
+    let mut fields = Fields::of_body("the root import request", &call.body)?;
     let certificates = fields.some_text("Certificates")?;
     let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
-    // A field, not a query parameter: an older server rejects an unknown field, but would ignore a parameter and import.
+    // This is a field and not a query parameter, because an older server rejects an unknown field, but would ignore a
+    // parameter and perform the import.
     let is_plan = fields.flag("Plan")?.unwrap_or_default();
     fields.finish()?;
     let certificates = certificates.ok_or_else(|| {
@@ -197,7 +199,7 @@ pub(crate) async fn import(call: Call) -> Result<Response, HttpError> {
     let provider = provider.map_err(|error| HttpError::Unavailable(chain_of(&error)))?;
     let wanted = next_root(&call, &view, "requested")?;
     let made = provider.certify_root(requested, &certificates, wanted, without_bridge).await;
-    let made = made.map_err(|error| HttpError::BadRequest(format!("{}; the request still waits", in_words(&error))))?;
+    let made = made.map_err(|error| HttpError::BadRequest(format!("{}; the CSR is still pending", in_words(&error))))?;
     check_supplied_root(state, &made)?;
     let wanted = WantedRoot::Supplied(Box::new(made));
     let is_bridged = may_bridge && is_requested(state, active, &wanted, providers, without_bridge, FLAG)?;
@@ -215,20 +217,21 @@ pub(crate) async fn import(call: Call) -> Result<Response, HttpError> {
     };
     log::warn!(
         accessor = view.caller.accessor().map(log::display),
-        "an operator brings the certificate of a requested root"
+        "an operator is importing the certificate for a pending root CSR"
     );
     let proposed = call.propose(Command::StartRotation(Box::new(request))).await?;
-    // The root has the key now. If this fails, the next request takes its place.
+    // The rotation now holds the key. If this deletion fails, the next CSR replaces the leftover record.
     if let Err(error) = call.propose(Command::DeleteRequestedRoot { key: requested.key }).await {
-        log::warn!(%error, "the request of a root that has its certificate is still recorded");
+        log::warn!(%error, "cannot delete the root CSR after importing its certificate");
     }
     Ok(call.json(&Begun { id: proposed.index })?.with_index(proposed.index).into_response())
 }
 
-/// Certificates are checked as those of the configuration's `RootCert` are; here they come from files, and the key from the request.
+/// Rewords a validation error for `carrack ca import`. The checks are those for `RootCert` in the CA configuration, but
+/// here the certificates come from files and the key from the CSR.
 fn in_words(error: &ProviderError) -> String {
     if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::OtherKey { place, .. })) = error {
-        let text = "is not for the key of the request: include the certificate that was issued for that key";
+        let text = "does not match the key of the pending CSR: include the certificate that was issued for that key";
         return format!("the certificate of `{}` {text}", place.subject);
     }
     let text = chain_of(error).replace("RootCert", "the files");
@@ -237,15 +240,16 @@ fn in_words(error: &ProviderError) -> String {
 
 fn next_root(call: &Call, view: &View, what: &str) -> Result<RootRequest, HttpError> {
     let cluster = view.state().cluster();
-    let cluster = cluster.ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    let cluster = cluster.ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
     Ok(RootRequest::new(view.state(), cluster, call.now(), format!("{what}-{}", view.state().index())))
 }
 
-/// What opens an HSM stays in the datacenter to which it was sent.
+/// Returns the body to forward to another datacenter. Rejects a request with provider settings, because HSM credentials
+/// must not leave the datacenter that received them.
 pub(crate) fn passed_on(body: &[u8]) -> Result<axum::body::Bytes, HttpError> {
-    let fields = Fields::of_body("the request for a root", body)?.has("Config");
+    let fields = Fields::of_body("the root CSR request", body)?.has("Config");
     if fields {
-        let text = "the settings of a CA provider are not passed on to another datacenter: send them to a server of the primary";
+        let text = "the settings of a CA provider are not forwarded to another datacenter: send the request to a server of the primary";
         return Err(HttpError::BadRequest(text.into()));
     }
     Ok(axum::body::Bytes::copy_from_slice(body))

@@ -1,4 +1,5 @@
-//! The active root with its key, as it is sealed to the operator's recovery key: for the day on which every server is lost.
+//! Exports the active root with its private key, encrypted to the operator's recovery recipient. This backup restores
+//! the root if every server is lost.
 
 use axum::response::Response;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -16,9 +17,9 @@ use crate::http::{error::HttpError, request::context::Call};
 struct SealedRoot {
     #[serde(rename = "ID")]
     id: String,
-    /// As `RootCert` of the CA's configuration takes it.
+    /// The certificates, in the format of `RootCert` in the CA configuration.
     root_cert: String,
-    /// An age file in base64.
+    /// The base64-encoded age file that contains the private key.
     sealed_key: String,
     recipient: String,
 }
@@ -27,22 +28,21 @@ struct SealedRoot {
 pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let state = view.state();
-    state.only_in_primary("the key of a root")?;
+    state.only_in_primary("the root key")?;
     let active = state.roots(Ca::Mesh).active();
     let made = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
     let Some(sealed) = &made.sealed_key else {
         let text = format!(
-            "the key of the root is in the CA provider `{}`, and its copies too: carrack has none",
+            "the root key is held by the CA provider `{}`, so carrack has no copy to export: back it up in that provider",
             made.provider
         );
         return Err(HttpError::Conflict(text));
     };
     let Some(recipient) = &sealed.recovery else {
-        let text = "the datacenter was begun with `--without-recovery`, so that only its servers can open the root's key: copies of their data \
-                    directories are all that can bring it back";
+        let text = "the datacenter was bootstrapped with `--without-recovery`, so only its servers can decrypt the root key: the key can be recovered only from backups of their data directories";
         return Err(HttpError::Conflict(text.into()));
     };
-    log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "the sealed key of the root is read");
+    log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key of the root");
     let answer = SealedRoot {
         id: made.id.to_string(),
         root_cert: as_supplied(made),
@@ -52,7 +52,8 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&answer)?.into_response())
 }
 
-/// The certificate and those above it. Of a CA that another one has signed, the root is a self-signed twin of the first of those.
+/// Returns the root certificate and its chain as PEM, as an operator would supply them. For a root that another CA
+/// signed, carrack's root certificate is a self-signed copy of the first chain certificate, and is omitted.
 fn as_supplied(root: &NewRoot) -> String {
     let key = |der: &carrack_authority::key::Der| CertificateFacts::read(der.as_bytes()).map(|facts| facts.public_key);
     let is_twin = root.chain.first().is_some_and(|above| key(above).ok() == key(&root.certificate).ok());

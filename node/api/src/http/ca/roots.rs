@@ -1,4 +1,4 @@
-//! The bundle: what verifiers trust, in Consul's form. Public, as every verifier needs it.
+//! Serves the trust bundle in Consul's format. No token is required, because every verifier needs the bundle.
 
 use axum::{body::Body, response::Response};
 use carrack_authority::{
@@ -28,7 +28,7 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     Ok(answer.with_index(index).with_freshness(view.freshness).into_response())
 }
 
-/// `GET /v1/agent/connect/ca/roots`: from what this server has applied, which follows the log without being asked.
+/// `GET /v1/agent/connect/ca/roots`. Reads this server's local applied state, without contacting the leader.
 pub(crate) async fn read_as_agent(call: Call) -> Result<Response, HttpError> {
     let deadline = Instant::now() + call.wait();
     loop {
@@ -50,18 +50,18 @@ pub(crate) async fn read_as_agent(call: Call) -> Result<Response, HttpError> {
     }
 }
 
-/// What an agent answers about the bundle, and a server that plays one.
+/// The data for the roots response of an agent, or of a server that acts as one.
 pub(crate) struct AgentBundle<'a> {
     pub(crate) trust_domain: String,
     pub(crate) cluster: String,
     pub(crate) roots: Vec<&'a Root>,
     pub(crate) index: u64,
-    /// For how long it may have changed unheard.
+    /// How stale the bundle may be.
     pub(crate) freshness: Freshness,
 }
 
 impl AgentBundle<'_> {
-    /// The answer; `None` while the request waits for another one.
+    /// Returns the response, or `None` if the blocking query should keep waiting for a change.
     pub(crate) fn answer(self, parameters: &Parameters, is_late: bool) -> Result<Option<Response>, HttpError> {
         if !is_late && !parameters.is_newer(self.index) {
             return Ok(None);
@@ -86,7 +86,8 @@ impl AgentBundle<'_> {
     }
 }
 
-/// The roots as PEM. None is an error: an empty file that looks like a bundle would trust nobody, silently.
+/// Returns the roots as PEM. An empty bundle is an error, because a client would accept the empty file and silently
+/// trust no peer.
 pub(crate) fn bundle_pem(state: &State) -> Result<String, HttpError> {
     let roots = state.roots(Ca::Mesh).bundle();
     if roots.is_empty() {
@@ -105,14 +106,14 @@ fn roots(state: &State) -> Result<Roots, HttpError> {
     roots_of(trust_domain, &cluster, bundle.iter().map(|root| &**root))
 }
 
-/// The trust domain and the cluster's id.
+/// Returns the trust domain and the cluster id.
 fn names(state: &State) -> (String, String) {
     let cluster = state.cluster();
     let trust_domain = cluster.map(|cluster| cluster.trust_domain.to_string());
     (trust_domain.unwrap_or_default(), cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default())
 }
 
-/// The answer for these roots of a trust domain and a cluster.
+/// Builds the response body for these roots.
 fn roots_of<'a>(
     trust_domain: String,
     cluster: &str,

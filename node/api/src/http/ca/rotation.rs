@@ -1,4 +1,5 @@
-//! Rotations of the mesh CA's root: begun, steered and taken back here, in the primary for every datacenter; the leader does the rest.
+//! Handlers that start, control and roll back rotations of the mesh CA's root. They run in the primary and apply to
+//! every datacenter. The leader performs the rotation's steps.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,7 +29,7 @@ use crate::http::{
     request::{context::Call, parameters::Parameters},
 };
 
-/// Says that the next root may be without a bridge.
+/// The field and the CLI flag that allow a rotation without cross-signing, as error messages name them.
 pub(crate) const FLAG: &str = "ForceWithoutCrossSigning (`--without-cross-signing`)";
 
 #[derive(Debug, Serialize)]
@@ -40,7 +41,7 @@ struct Begun {
     partner_wait: Option<String>,
 }
 
-/// `PUT /v1/carrack/ca/rotation`: begins one and answers its id; `GET /v1/carrack/ca` says how far it is.
+/// `PUT /v1/carrack/ca/rotation`: starts a rotation and returns its id. `GET /v1/carrack/ca` reports its progress.
 pub(crate) async fn start(call: Call) -> Result<Response, HttpError> {
     let wanted = Wanted::read(&call.body)?;
     let view = call.committed_view().await?;
@@ -52,10 +53,10 @@ pub(crate) async fn start(call: Call) -> Result<Response, HttpError> {
         view.state().check_may_rotate()?;
         check_providers(&call, view.state(), &request, allows_self_signed).await?;
     }
-    log::warn!(accessor = view.caller.accessor().map(log::display), "an operator begins a rotation of the root");
+    log::warn!(accessor = view.caller.accessor().map(log::display), "an operator is starting a rotation of the root");
     let proposed = call.propose(Command::StartRotation(Box::new(request))).await;
     let proposed = proposed.map_err(|error| match error {
-        // It says which one, and how it ends.
+        // Use the error that names the running rotation and explains how to end it.
         HttpError::Rejected(Rejection::AlreadyExists { .. }) => refuse_second(view.state()).err().unwrap_or(error),
         error => error,
     })?;
@@ -65,7 +66,8 @@ pub(crate) async fn start(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&Begun { id: proposed.index, partner_wait })?.with_index(proposed.index).into_response())
 }
 
-/// Skips the wait of a rotation that has just started. The stored request has no field for this.
+/// Skips the wait for federated trust domains in a rotation that has just started. This takes a second command, because
+/// the stored rotation request has no field for it.
 async fn skip_partner_wait(call: &Call, rotation: Revision) -> Result<(), HttpError> {
     match call.propose(Command::ControlRotation { rotation, control: RotationControl::SkipPartnerWait }).await {
         // A rotation that does not wait may have finished already.
@@ -80,8 +82,7 @@ async fn skip_partner_wait(call: &Call, rotation: Revision) -> Result<(), HttpEr
 fn require_skippable_wait(state: &State) -> Result<(), HttpError> {
     state.require(PARTNER_WAIT).map_err(|rejection| {
         HttpError::BadRequest(format!(
-            "the partner wait cannot be skipped: {rejection}. At this level, `carrack ca rotate --force-activate` ends the wait of a \
-             running rotation, and also stops waiting for agents and datacenters"
+            "the partner wait cannot be skipped: {rejection}. At this feature level, `carrack ca rotate --force-activate` ends the wait of a running rotation, and also stops waiting for agents and datacenters"
         ))
     })
 }
@@ -90,7 +91,7 @@ fn refuse_second(state: &State) -> Result<(), HttpError> {
     let Some(rotation) = state.rotation() else { return Ok(()) };
     let (id, began_at) = (rotation.id, rotation.began_at);
     Err(HttpError::Conflict(format!(
-        "rotation {id} is still under way, since {began_at}: `carrack ca status` shows it, `carrack ca rollback {id}` ends it"
+        "rotation {id}, started at {began_at}, is still in progress: see `carrack ca status`, or cancel it with `carrack ca rollback {id}`"
     )))
 }
 
@@ -99,7 +100,7 @@ fn refuse_second(state: &State) -> Result<(), HttpError> {
 struct Possible {
     #[serde(rename = "FormerRootID")]
     former_root: String,
-    /// Whether a bridge leads from it to the new one.
+    /// Whether the active root would cross-sign the new one.
     bridged: bool,
     /// How long the new root would be published before it is activated.
     partner_wait: Option<String>,
@@ -108,8 +109,8 @@ struct Possible {
     former_root_company_signed: bool,
 }
 
-/// `GET /v1/carrack/ca/rotation`: what stands in the way of one, as the refusal that it would have; else where it would lead from. What
-/// would hold it up later is in the way too.
+/// `GET /v1/carrack/ca/rotation`: a dry run. Returns the error that starting a rotation would return, or that would
+/// stall it later. Otherwise describes the rotation.
 pub(crate) async fn plan(call: Call) -> Result<Response, HttpError> {
     let wanted = Wanted::of_parameters(&call.parameters)?;
     let view = call.view().await?;
@@ -129,7 +130,7 @@ pub(crate) async fn plan(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&possible)?.with_freshness(view.freshness).into_response())
 }
 
-/// Whether the active root or the next one is held outside of the servers.
+/// Returns whether an external provider holds the active root or the next one.
 pub(crate) fn involves_external_provider(state: &State, request: &RotationRequest) -> bool {
     let is_external = |provider: &str| state.outside_provider(provider).is_some();
     state.roots(Ca::Mesh).active().is_some_and(|active| is_external(&active.made.provider))
@@ -144,7 +145,7 @@ async fn check_providers(
     allows_self_signed: bool,
 ) -> Result<Option<String>, HttpError> {
     let WantedRoot::Made { provider, key_kind } = &request.wanted else { return Ok(None) };
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter has not begun".into()))?;
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
     let name = format!("next-{}", state.index());
     let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, call.now(), name) };
     next.history.allows_self_signed = allows_self_signed;
@@ -157,7 +158,7 @@ async fn check_providers(
     Ok(Some(description))
 }
 
-/// What a client asks for.
+/// The options of a request to start or plan a rotation.
 struct Wanted {
     provider: Option<String>,
     key_kind: Option<KeyKind>,
@@ -170,7 +171,7 @@ struct Wanted {
 
 impl Wanted {
     fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the rotation", body)?;
+        let mut fields = Fields::of_body("the rotation request", body)?;
         let provider = fields.some_text("Provider")?;
         let key_kind = fields.some_text("KeyType")?;
         let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
@@ -184,7 +185,7 @@ impl Wanted {
             Some("activate") => true,
             Some(_) => {
                 return Err(HttpError::BadRequest(
-                    "PauseBefore is no step that a rotation can stop before: it is `activate`".into(),
+                    "PauseBefore is invalid: the only step that a rotation can pause before is `activate`".into(),
                 ));
             }
         };
@@ -214,7 +215,8 @@ impl Wanted {
         })
     }
 
-    /// The formatted partner wait of this rotation. Fails if the wait is to be skipped and the feature level does not allow that.
+    /// Returns the formatted time that this rotation waits for federated trust domains. Fails if the request skips the
+    /// wait and the feature level does not allow that.
     fn partner_wait(&self, call: &Call, state: &State) -> Result<Option<String>, HttpError> {
         match partner_wait(state, RotationCause::Operator, call.now(), call.edge.context.polled_refresh_hint) {
             Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
@@ -243,16 +245,16 @@ impl Wanted {
     }
 }
 
-/// The root to rotate away from.
+/// Returns the active root, which a rotation replaces.
 pub(crate) fn active(state: &State) -> Result<&Root, HttpError> {
     let active = state.roots(Ca::Mesh).active().map(|root| &**root);
     active.ok_or_else(|| {
-        HttpError::Unavailable("there is no active root yet to rotate away from: see `carrack status`".into())
+        HttpError::Unavailable("there is no active root to rotate yet: see `carrack status`".into())
     })
 }
 
-/// Whether the active root signs a bridge to the next one; an error where it cannot, and nobody has said that it may be without one. Nothing
-/// leads from a root that has ended.
+/// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_be_without` is set.
+/// Returns `false` for an expired root, which cannot cross-sign.
 pub fn is_bridged(
     state: &State,
     active: &Root,
@@ -265,18 +267,15 @@ pub fn is_bridged(
     let signs = providers.of(state, active).is_ok_and(|provider| provider.can_cross_sign());
     if !signs && !has_ended && !may_be_without {
         return Err(HttpError::BadRequest(format!(
-            "the CA provider `{}` of the active root {} is not here, or cannot cross-sign the next one: verifiers without an agent that \
-             know only this root would fail when the next one becomes active; {flag} rotates nevertheless",
+            "the CA provider `{}` of the active root {} is unavailable, or cannot cross-sign the next root: verifiers without an agent that trust only the active root would fail when the next one is activated; use {flag} to rotate anyway",
             active.made.provider, active.made.id
         )));
     }
-    // A bridge ends with the root that signs it, and no leaf is served with one that ends before it.
+    // A cross-signed certificate expires with the root that signs it, and is never served with a leaf that outlives it.
     let is_late = active.made.not_after < now.plus(leaf_ttl);
     if is_late && !has_ended && !may_be_without {
         return Err(HttpError::BadRequest(format!(
-            "the active root {} ends at {}, before leaves would that are issued from now on (LeafCertTTL is {}): no bridge could be served \
-             with them, and verifiers without an agent that know only this root would fail when the next one becomes active; lower \
-             LeafCertTTL first, or {flag} rotates nevertheless",
+            "the active root {} expires at {}, before newly issued leaves would (LeafCertTTL is {}): no cross-signed certificate could be served with those leaves, so verifiers without an agent that trust only the active root would fail when the next one is activated; lower LeafCertTTL first, or use {flag} to rotate anyway",
             active.made.id,
             active.made.not_after,
             span(leaf_ttl)
@@ -287,14 +286,13 @@ pub fn is_bridged(
         return Ok(!has_ended && can_bridge(&active.made));
     }
     Err(HttpError::BadRequest(format!(
-        "the active root {} cannot cross-sign the next one, its certificate's path length does not allow it: verifiers without an agent \
-         that know only this one would fail when the next one becomes active; {flag} rotates nevertheless",
+        "the active root {} cannot cross-sign the next root because of its path length constraint: verifiers without an agent that trust only the active root would fail when the next one is activated; use {flag} to rotate anyway",
         active.made.id
     )))
 }
 
-/// Whether the active root's provider would sign the bridge to this root: some sign only what the root requests itself, and give it a key
-/// identifier of their own.
+/// Returns whether the active root's provider would cross-sign `next`. Some providers sign only a CSR from the new
+/// root, and assign their own key identifier. Fails if the provider would not, unless `may_be_without` is set.
 pub(crate) fn is_requested(
     state: &State,
     active: &Root,
@@ -317,14 +315,13 @@ pub(crate) fn is_requested(
         return Ok(is_requested);
     }
     Err(HttpError::BadRequest(format!(
-        "the CA provider `{}` of the active root cross-signs only what the next root requests itself, and this one cannot: verifiers without an \
-         agent that know only the active root would fail; rotate to the provider `consul` first, or {flag} rotates nevertheless",
+        "the CA provider `{}` of the active root can cross-sign only from a CSR, which the next root cannot provide: verifiers without an agent that trust only the active root would fail; rotate to the provider `consul` first, or use {flag} to rotate anyway",
         active.made.provider
     )))
 }
 
-/// Whether whoever keeps the active root's key can sign the bridge now; an error where it cannot, and nobody has said that it may be without
-/// one: the rotation would stand still there.
+/// Checks whether the active root's provider can cross-sign right now. Fails if it cannot, because the rotation would
+/// stall at that step, unless `may_be_without` is set.
 pub(crate) async fn signs_bridge(
     call: &Call,
     state: &State,
@@ -340,17 +337,17 @@ pub(crate) async fn signs_bridge(
         Ok(()) => Ok(true),
         Err(_) if may_be_without => Ok(false),
         Err(error) => Err(HttpError::BadRequest(format!(
-            "nothing was changed: the active root {} cannot cross-sign the next one now, and the rotation would wait for that ({flag} rotates \
-             without it, and verifiers without an agent fail): {}",
+            "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation would stall (use {flag} to rotate without it; verifiers without an agent then fail): {}",
             active.made.id,
             chain_of(&error)
         ))),
     }
 }
 
-/// `PUT /v1/carrack/ca/rotation/{id}`: pauses, resumes or forces one, or skips its partner wait.
+/// `PUT /v1/carrack/ca/rotation/{id}`: pauses, resumes or forces a rotation, or skips its wait for federated trust
+/// domains.
 pub(crate) async fn control(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("what is done to the rotation", &call.body)?;
+    let mut fields = Fields::of_body("the rotation control request", &call.body)?;
     let action = fields.some_text("Action")?;
     fields.finish()?;
     let control = match action.as_deref() {
@@ -359,7 +356,7 @@ pub(crate) async fn control(call: Call) -> Result<Response, HttpError> {
         Some("force") => RotationControl::Force,
         Some("skip-partner-wait") => RotationControl::SkipPartnerWait,
         _ => {
-            let text = "Action is missing or unknown: pause, resume or force, or skip-partner-wait";
+            let text = "Action is missing or unknown: expected pause, resume, force or skip-partner-wait";
             return Err(HttpError::BadRequest(text.into()));
         }
     };
@@ -368,20 +365,23 @@ pub(crate) async fn control(call: Call) -> Result<Response, HttpError> {
     if control == RotationControl::SkipPartnerWait {
         require_skippable_wait(view.state())?;
     }
-    log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.caller.accessor().map(log::display), "an operator steers a rotation of the root");
+    log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.caller.accessor().map(log::display), "an operator is applying a control action to a rotation of the root");
     call.propose(Command::ControlRotation { rotation, control }).await?;
     call.yes()
 }
 
-/// `PUT /v1/carrack/ca/rollback`: takes back the rotation under way, or the last one, and no other. A roll back that has activated nothing
-/// yet is given up with `GiveUp` alone: without it, the same wish said twice would undo itself.
+/// `PUT /v1/carrack/ca/rollback`: rolls back the running rotation or the most recent one. Older rotations cannot be
+/// rolled back.
+///
+/// A rollback that has not activated its root yet is canceled only with `GiveUp`. Otherwise a repeated request would
+/// undo the first one.
 pub(crate) async fn roll_back(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the roll back", &call.body)?;
+    let mut fields = Fields::of_body("the rollback request", &call.body)?;
     let rotation = fields.index("ID")?;
     let gives_up = fields.flag("GiveUp")?.unwrap_or_default();
     fields.finish()?;
     let rotation = Revision(rotation.ok_or_else(|| {
-        let text = "ID is missing: the id of the rotation to take back, as `carrack ca status` shows it";
+        let text = "ID is missing: set it to the id of the rotation to roll back, which `carrack ca status` shows";
         HttpError::BadRequest(text.into())
     })?);
     let view = call.committed_view().await?;
@@ -393,25 +393,25 @@ pub(crate) async fn roll_back(call: Call) -> Result<Response, HttpError> {
         }
         view.state().require(ROTATIONS)?;
     }
-    log::warn!(%rotation, accessor = view.caller.accessor().map(log::display), "an operator takes a rotation of the root back");
+    log::warn!(%rotation, accessor = view.caller.accessor().map(log::display), "an operator is rolling back a rotation of the root");
     call.propose(Command::RollBack { rotation }).await?;
     call.yes()
 }
 
-/// `PUT /v1/carrack/ca/taint`: marks a retired root as not to be relied on: its leaves are renewed now.
+/// `PUT /v1/carrack/ca/taint`: marks a retired root as untrustworthy, so that its leaves are renewed immediately.
 pub(crate) async fn taint(call: Call) -> Result<Response, HttpError> {
-    let (root, reason, _) = read_root("the taint", &call.body)?;
+    let (root, reason, _) = read_root("the taint request", &call.body)?;
     let view = call.committed_view().await?;
-    log::warn!(%root, accessor = view.caller.accessor().map(log::display), "an operator taints a root");
+    log::warn!(%root, accessor = view.caller.accessor().map(log::display), "an operator is tainting a root");
     call.propose(Command::TaintRoot { root, reason }).await?;
     call.yes()
 }
 
-/// `PUT /v1/carrack/ca/root-revocation`: a retired root leaves the bundle of every datacenter.
+/// `PUT /v1/carrack/ca/root-revocation`: removes a retired root from the trust bundle of every datacenter.
 pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     let (root, reason, is_forced) = read_root("the revocation", &call.body)?;
     let view = call.committed_view().await?;
-    log::warn!(%root, is_forced, accessor = view.caller.accessor().map(log::display), "an operator revokes a root");
+    log::warn!(%root, is_forced, accessor = view.caller.accessor().map(log::display), "an operator is revoking a root");
     call.propose(Command::RevokeRoot { root, reason, is_forced }).await?;
     call.yes()
 }
@@ -428,7 +428,8 @@ fn read_root(what: &'static str, body: &[u8]) -> Result<(KeyId, String, bool), H
     Ok((key_id("RootID", &root)?, reason, is_forced))
 }
 
-/// `PUT /v1/carrack/ca/schedule`: how often the root is rotated by itself; without a period an operator begins each rotation.
+/// `PUT /v1/carrack/ca/schedule`: sets the period of automatic root rotation. Without a period, only an operator starts
+/// rotations.
 pub(crate) async fn schedule(call: Call) -> Result<Response, HttpError> {
     let mut fields = Fields::of_body("the schedule", &call.body)?;
     let period = fields.span("RotationPeriod")?;
@@ -439,7 +440,7 @@ pub(crate) async fn schedule(call: Call) -> Result<Response, HttpError> {
     log::warn!(
         period = shown,
         accessor = view.caller.accessor().map(log::display),
-        "an operator sets how often the root is rotated"
+        "an operator is setting the root rotation period"
     );
     call.propose(Command::SetRotationPeriod { period }).await?;
     call.yes()
@@ -448,7 +449,7 @@ pub(crate) async fn schedule(call: Call) -> Result<Response, HttpError> {
 fn id(text: &str) -> Result<Revision, HttpError> {
     let number = text.parse::<u64>().ok().filter(|number| *number > 0);
     number.map(Revision).ok_or_else(|| {
-        let text = "the rotation's id in the path is no whole number above zero: `carrack ca status` shows it";
+        let text = "the rotation id in the path must be a positive integer: `carrack ca status` shows the id";
         HttpError::BadRequest(text.into())
     })
 }

@@ -1,4 +1,5 @@
-//! What this server shows to its peers and whom it trusts as one: both follow the applied state, without a restart.
+//! The certificate that this server presents to its peers, and the peers that it trusts. Both are updated from the
+//! applied state without a restart.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +29,7 @@ use carrack_raft::error_chain::chain_of;
 use super::{peer_dialer::PeerDialer, peers::Peers};
 use crate::server::{enroll::bootstrap::trusted, reconciler::StepError};
 
-/// This server's identity on the network, and its view of the others'.
+/// This server's TLS identity, and its trust stores for the servers of this and other datacenters.
 pub struct Transport {
     own: NodeIdentity,
     pub identity: Arc<ServerIdentity>,
@@ -41,8 +42,8 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Shows the stored certificate and trusts the roots behind it, until the state says more. The first server of a datacenter has
-    /// neither before that has begun.
+    /// Creates a transport that presents the stored certificate and trusts the roots in its chain, until the replicated
+    /// state provides newer ones. The first server of a datacenter has no certificate and no roots before bootstrap.
     pub fn new(
         own: NodeIdentity,
         credential: Option<&ServerCredential>,
@@ -61,14 +62,15 @@ impl Transport {
         Ok(transport)
     }
 
-    /// Trusts what the state records.
+    /// Updates the peer list, the trust stores and the server CA file from `state`.
     pub fn follow(&self, state: &State) -> Result<(), StepError> {
         self.peers.follow(state);
         self.follow_datacenters(state);
         let roots = state.roots(Ca::Server);
         let trusted = trusted(roots);
         if !trusted.is_empty() {
-            // Before the file: a disk that fails keeps nobody trusted.
+            // Update the trust store before writing the file, so that a disk failure cannot keep a removed peer
+            // trusted.
             self.trust.replace(self.trusted(trusted, state))?;
             let bundle = roots.bundle().into_iter().map(|root| root.made.certificate.clone());
             self.data.write_server_ca(&pem::encode_certificates(&bundle.collect::<Vec<_>>()))?;
@@ -76,7 +78,7 @@ impl Transport {
         Ok(())
     }
 
-    /// Trusts the other datacenters that the state records.
+    /// Updates the WAN trust store with the other datacenters in `state`.
     fn follow_datacenters(&self, state: &State) {
         let others = state.datacenters().map(|other| TrustedDatacenter {
             name: other.name.clone(),
@@ -87,37 +89,37 @@ impl Transport {
         for problem in self.wan_trust.replace(others.collect()) {
             log::error!(
                 problem = chain_of(&problem),
-                "something that is recorded of another datacenter cannot be used"
+                "part of the record of another datacenter cannot be used"
             );
         }
     }
 
-    /// Shows this certificate in handshakes that begin from now on.
+    /// Presents this certificate in all later TLS handshakes.
     pub fn show(&self, credential: &ServerCredential) -> Result<(), StepError> {
         self.identity.show(credential)?;
         credential.chain_pem.clone_into(&mut self.shown());
         Ok(())
     }
 
-    /// Dials the other servers, and makes sure that it is them.
+    /// Returns a dialer for the other servers of this datacenter. It verifies that the peer is the intended server.
     pub fn dialer(&self, network: Arc<dyn Network>, clock: &TlsClock, metrics: &Arc<Metrics>) -> PeerDialer {
         let (identity, trust, taps) = (self.identity.clone(), self.trust.clone(), self.taps.clone());
         let dialer = ServerDialer::new(network, identity, trust, clock.clone(), metrics.clone(), taps);
         PeerDialer { dialer, peers: self.peers.clone() }
     }
 
-    /// Dials whichever server is at an address, and says who it is.
+    /// Returns a dialer that accepts any trusted server at an address and reports that server's identity.
     pub fn any_dialer(&self, network: Arc<dyn Network>, clock: &TlsClock) -> AnyServerDialer {
         AnyServerDialer::new(network, self.identity.clone(), &self.trust, &self.wan_trust, clock.clone())
     }
 
-    /// Dials servers of other datacenters, and makes sure that they are of the dialled one.
+    /// Returns a dialer for servers of other datacenters. It verifies that the peer belongs to the intended datacenter.
     pub fn wan_dialer(&self, network: Arc<dyn Network>, clock: &TlsClock, metrics: &Arc<Metrics>) -> WanDialer {
         let (identity, trust, taps) = (self.identity.clone(), self.wan_trust.clone(), self.taps.clone());
         WanDialer::new(network, identity, trust, clock.clone(), metrics.clone(), taps)
     }
 
-    /// Whether this chain is the one that is shown.
+    /// Returns whether this server currently presents `chain_pem`.
     pub(crate) fn shows(&self, chain_pem: &str) -> bool {
         *self.shown() == chain_pem
     }
@@ -141,14 +143,16 @@ impl Transport {
     }
 }
 
-/// The keys by which a member is known: of its certificate, of the one before and of the next.
+/// Returns the digests of the public keys that identify a member: those of its current certificate, its previous
+/// certificate and its pending request.
 pub(crate) fn recorded_keys(member: &Arc<Member>) -> BTreeSet<Digest> {
     let certified = member.certificate.iter().map(|certificate| certificate.public_key);
     let requested = member.request.iter().map(|request| request.public_key);
     certified.chain(requested).chain(member.former_key).collect()
 }
 
-/// A server certificate with the server CA's roots behind it: joiners find the pinned one there.
+/// Encodes a server certificate followed by the server CA's roots as PEM. A joining server looks for its pinned root in
+/// this chain.
 pub(crate) fn chain_pem(certificate: &Der, roots: &[Der]) -> String {
     pem::encode_certificates(std::iter::once(certificate).chain(roots))
 }

@@ -1,5 +1,5 @@
-//! Whom this server takes for a server: it follows the state at once, and waits for nobody. A root that has left the bundle, or a server that was
-//! removed, is let in no longer also while no leader answers.
+//! Updates this server's peer trust stores as soon as the applied state changes, without contacting any other server. A
+//! root that left the bundle, or a removed server, is therefore rejected even while there is no leader.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, FutureExt};
 use super::transport::Transport;
 use crate::server::reconciler::{Runs, Step, StepError, Task};
 
-/// See the module.
+/// The task that applies membership, server CA and datacenter changes to the [`Transport`].
 pub struct TrustTask {
     pub transport: Arc<Transport>,
 }

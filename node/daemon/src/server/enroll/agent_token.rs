@@ -1,7 +1,7 @@
-//! Agent tokens: one-time secrets with which the agent of a new host joins.
+//! Agent tokens: one-time secrets that the agent on a new host uses to join.
 //!
-//! The text is `carrack-agent-1.` and base64url of a JSON object. Its holder can join under the name in it, once, until it expires. The
-//! servers store only a digest of the secret.
+//! A token is `carrack-agent-1.` followed by a base64url-encoded JSON object. Its holder can join once, under the name
+//! in the token, until the token expires. The servers store only a digest of the secret.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -24,27 +24,27 @@ use crate::server::context::Context;
 const KIND: TokenKind =
     TokenKind { kind: "agent", prefix: "carrack-agent-1.", command: "carrack token agent --node <name>" };
 
-/// The text of an agent token, parsed.
+/// A parsed agent token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AgentTokenText {
     pub secret: TokenSecret,
-    /// SHA-256 of the certificate of the server CA's root: the only one that the agent trusts at first contact.
+    /// SHA-256 of the server CA's root certificate. The agent trusts only this root on its first connection.
     pub pin: Digest,
-    /// The gRPC ports of the servers, as `host:port`.
+    /// The gRPC addresses of the servers, as `host:port`.
     pub addresses: Vec<String>,
     pub trust_domain: TrustDomain,
     pub datacenter: Name,
-    /// The name that the agent will have.
+    /// The node name that the agent joins under.
     pub node: Name,
 }
 
 impl AgentTokenText {
-    /// The digest that the servers store.
+    /// Returns the digest of the secret, which the servers store.
     pub fn digest(&self) -> Digest {
         agent_secret_digest(&*self.secret)
     }
 
-    /// The text for the new host. It is a secret.
+    /// Returns the encoded token for use on the new host. The result is a secret.
     pub fn expose_text(&self) -> Zeroizing<String> {
         KIND.encode(&TokenParts {
             secret: self.secret.clone(),
@@ -80,7 +80,7 @@ impl FromStr for AgentTokenText {
     }
 }
 
-/// Creates an agent token for one host, and returns its text and when it expires.
+/// Creates an agent token for one host. Returns the token and its expiry time.
 pub async fn create_agent_token(
     context: &Context,
     node: Name,

@@ -1,4 +1,5 @@
-//! How a datacenter begins: the first server makes the server CA and its own certificate, and commits both as the first command.
+//! Bootstraps a datacenter. The first server generates the server CA and its own certificate, and commits both in the
+//! first command.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,25 +31,24 @@ use crate::server::{
     reconciler::{Runs, Step, StepError, Task, propose},
 };
 
-/// The first server of every datacenter. No other server ever has this id.
+/// The node id of the first server in every datacenter. The id is never reused.
 pub const FIRST_NODE: NodeId = NodeId(1);
 
-/// What an operator decides once, at the beginning.
+/// The settings that an operator chooses once, when bootstrapping a datacenter.
 #[derive(Clone, Debug)]
 pub struct Beginning {
-    /// Where the first server is reached.
+    /// The advertised addresses of the first server.
     pub addresses: Addresses,
-    /// The operator's recovery recipient.
+    /// The operator's age recipient, to which root keys are also sealed for recovery.
     pub recovery: Option<String>,
-    /// The CA configuration.
     pub config: CaConfig,
-    /// How long server certificates live.
     pub server_certificate_ttl: Duration,
-    /// In a secondary: the primary.
+    /// The record of the primary datacenter. `Some` only when bootstrapping a secondary.
     pub primary: Option<Datacenter>,
 }
 
-/// Begins the datacenter, if it has not begun. Only the first server can lead before that, so only it ever does.
+/// The task that bootstraps the datacenter unless it is already bootstrapped. Only the first server can be the leader
+/// before bootstrap, so no other server ever does this.
 pub struct BeginTask {
     pub identity: NodeIdentity,
     pub beginning: Option<Beginning>,
@@ -83,7 +83,7 @@ impl Task for BeginTask {
                 None => Command::Bootstrap(bootstrap),
             };
             propose(&self.replica, command).await?;
-            log::info!(datacenter = %self.identity.datacenter, "the datacenter has begun");
+            log::info!(datacenter = %self.identity.datacenter, "bootstrapped the datacenter");
             Ok(Step::Acted)
         }
         .boxed()
@@ -91,12 +91,12 @@ impl Task for BeginTask {
 }
 
 impl BeginTask {
-    /// Makes the server CA and this server's certificate, puts the certificate into the key store, and answers the command that
-    /// begins the datacenter. Repeated after a crash it makes them anew: nothing was committed.
+    /// Generates the server CA and this server's certificate, saves the certificate in the key store, and returns the
+    /// bootstrap command. A retry after a crash generates both again, which is safe because nothing was committed.
     fn bootstrap(&self) -> Result<Bootstrap, StepError> {
         let identity = &self.identity;
         let beginning = self.beginning.as_ref().ok_or(
-            "the datacenter was never begun: start this server with `--recovery-recipient` or `--without-recovery`",
+            "the datacenter was never bootstrapped: start this server with `--recovery-recipient` or `--without-recovery`",
         )?;
         let now = self.replica.log_time();
         let sealing_recipient = self.keys.sealing()?.recipient().to_string();
@@ -173,14 +173,14 @@ fn cluster_of(identity: &NodeIdentity, beginning: &Beginning) -> Cluster {
     }
 }
 
-/// The root as the first command will record it.
+/// Returns the root as the bootstrap command will record it.
 fn unpublished(made: NewRoot, now: Timestamp) -> Root {
     let (created, modified) = (Revision::default(), Revision::default());
     Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since: now, created, modified }
 }
 
-/// The server CA's certificates behind a server's own, as they are served: those that lead from a former root to the active one come
-/// first, because some verifiers take the first issuer that they find.
+/// Returns the server CA certificates to send after a server's own certificate. The cross-signed certificates from an
+/// old root to the active root come first, because some verifiers use the first issuer that they find.
 pub(crate) fn behind(roots: &RootSet) -> Vec<Der> {
     let bundle = roots.bundle();
     let active = bundle.iter().filter(|root| root.phase == RootPhase::Active);
@@ -194,7 +194,8 @@ pub(crate) fn behind(roots: &RootSet) -> Vec<Der> {
     served
 }
 
-/// The roots by which the servers of this datacenter know each other: not a former one, whose key a removed server may have.
+/// Returns the roots that the servers of this datacenter use to authenticate each other. Retired roots are excluded,
+/// because a removed server may have their keys.
 pub(crate) fn trusted(roots: &RootSet) -> Vec<Der> {
     let trusted = roots.bundle().into_iter().filter(|root: &Arc<Root>| root.phase != RootPhase::Retired);
     trusted.map(|root| root.made.certificate.clone()).collect()

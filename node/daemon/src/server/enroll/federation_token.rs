@@ -1,7 +1,8 @@
-//! Federation tokens as text: what a new datacenter needs for its first contact with the primary, and the secret that lets it in once.
+//! Federation tokens: the data that a new datacenter needs for its first connection to the primary, including a
+//! one-time secret.
 //!
-//! `carrack-federation-1.` and base64url of a JSON object. Whoever has the text can let a datacenter of the name in it join until it
-//! is used or ends; the servers keep only a digest of the secret.
+//! A token is `carrack-federation-1.` followed by a base64url-encoded JSON object. Its holder can join a datacenter
+//! under the name in the token, until the token is used or expires. The servers store only a digest of the secret.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -29,34 +30,34 @@ use crate::server::{
 /// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they cannot dial.
 const WAN_PREFIX: &str = "wan=";
 
-/// Federation tokens among the kinds of tokens.
 const KIND: TokenKind = TokenKind {
     kind: "federation",
     prefix: "carrack-federation-1.",
     command: "carrack federation token --datacenter <name>",
 };
 
-/// A federation token, as the joining datacenter reads it.
+/// A parsed federation token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FederationTokenText {
-    /// What lets the datacenter in.
+    /// The one-time secret that authorizes the datacenter to join.
     pub secret: TokenSecret,
-    /// SHA-256 of the certificate of the primary's server CA root: whom the joining datacenter trusts before it knows anything else.
+    /// SHA-256 of the root certificate of the primary's server CA. The joining datacenter trusts only this root on its
+    /// first connection.
     pub pin: Digest,
-    /// Where the primary's servers answer, as `host:port` of their gRPC ports.
+    /// The gRPC addresses of the primary's servers, as `host:port`.
     pub addresses: Vec<String>,
     /// External addresses of the primary's WAN ports. Empty if the advertised ones are reachable.
     pub wan_addresses: Vec<String>,
-    /// The primary.
+    /// The name of the primary datacenter.
     pub primary: Name,
-    /// The name space that both will share.
+    /// The trust domain that the primary and the joining datacenter will share.
     pub trust_domain: TrustDomain,
     /// The name that the joining datacenter must have.
     pub datacenter: Name,
 }
 
 impl FederationTokenText {
-    /// The digest under which the primary knows it.
+    /// Returns the digest of the secret, which the primary stores.
     pub fn digest(&self) -> Digest {
         federation_secret_digest(&*self.secret)
     }
@@ -66,7 +67,7 @@ impl FederationTokenText {
         primary.wan_addresses = merge(self.wan_addresses.iter().chain(&primary.wan_addresses));
     }
 
-    /// The text that an operator carries to the new datacenter. It is a secret.
+    /// Returns the encoded token for use in the new datacenter. The result is a secret.
     pub fn expose_text(&self) -> Zeroizing<String> {
         let wan_addresses = self.wan_addresses.iter().map(|address| format!("{WAN_PREFIX}{address}"));
         KIND.encode(&TokenParts {
@@ -117,7 +118,7 @@ pub struct ExternalAddresses {
 /// Validates `given`, and completes each address that has no port with the ports of `advertised`.
 fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, CreateTokenError> {
     if given.len() > WAN_ADDRESSES_MAX {
-        let text = format!("{} external addresses are given, but the limit is {WAN_ADDRESSES_MAX}", given.len());
+        let text = format!("{} external addresses were given, but the limit is {WAN_ADDRESSES_MAX}", given.len());
         return Err(CreateTokenError::BadAddress(text));
     }
     let mut resolved = Vec::new();
@@ -136,7 +137,7 @@ fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, Creat
     Ok(merge(&resolved))
 }
 
-/// Makes a federation token for one named datacenter, and answers its text with its end.
+/// Creates a federation token for the named datacenter. Returns the token and its expiry time.
 pub async fn create_federation_token(
     context: &Context,
     datacenter: Name,

@@ -1,5 +1,5 @@
-//! First contact of a server, a datacenter or an agent with the servers that its token names. It trusts the pinned server CA and nothing
-//! else, and asks each address until one answers.
+//! The first connection of a joining server, datacenter or agent to the servers listed in its token. The client trusts
+//! only the pinned server CA, and tries each address until a server responds.
 
 use std::sync::Arc;
 
@@ -20,29 +20,30 @@ use tonic::{Code, Status, transport::Channel};
 
 use crate::server::grpc_client::{connect, reason};
 
-/// The servers of a token.
+/// A client for the servers listed in a one-time token.
 pub(crate) struct FirstContact<'a> {
-    /// Where they answer.
+    /// The gRPC addresses of the servers.
     pub addresses: &'a [String],
-    /// SHA-256 of the certificate of their server CA's root.
+    /// SHA-256 of the server CA's root certificate.
     pub pin: Digest,
     pub network: &'a Arc<dyn Network>,
     pub clock: &'a TlsClock,
 }
 
-/// No server of a token did what it was asked for.
+/// The reason why the request succeeded on none of the servers listed in a token.
 #[derive(Debug)]
 pub(crate) enum FirstContactError {
-    /// One refused, and the others would refuse too.
+    /// A server rejected the request, and the other servers would reject it too.
     Refused { address: String, reason: String },
-    /// None could be asked; each address with what happened.
+    /// No server was reachable. `tried` lists each address with its error.
     Unreachable { tried: String },
     /// A server was reachable, and its certificate was rejected. `tried` includes the remedy.
     Untrusted { tried: String },
 }
 
 impl FirstContact<'_> {
-    /// Asks one server after the other; answers who has answered, and what.
+    /// Sends the request to each server in turn. Returns the address and the response of the first server that
+    /// succeeds.
     pub(crate) async fn ask<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<(String, T), FirstContactError>
     where
         F: Future<Output = Result<T, Status>>,
@@ -86,7 +87,7 @@ impl FirstContact<'_> {
     }
 }
 
-/// Whether another server would answer the same.
+/// Returns whether every other server would return the same error, so that trying another one is pointless.
 fn is_final(status: &Status) -> bool {
     let finals = [Code::PermissionDenied, Code::InvalidArgument, Code::FailedPrecondition, Code::AlreadyExists];
     finals.contains(&status.code())

@@ -1,7 +1,8 @@
-//! The joiner's side: it trusts the pinned server CA and nothing else, shows its token, and keeps what it is answered.
+//! The client side of a server join. The joining server trusts only the pinned server CA, presents its token, and
+//! stores the certificate from the response.
 //!
-//! Every step may be repeated: the keys and the store id are kept from the first try on, and the same token with the same key is
-//! answered with the same node id.
+//! Every step is idempotent. The keys and the store id persist from the first attempt, and the same token with the same
+//! key gets the same node id.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,57 +28,54 @@ use crate::server::{
     reconciler::StepError,
 };
 
-/// How long one server may take to answer a join: it waits for the leader's signature.
+/// Timeout of a join request to one server. It includes waiting for the leader to sign the certificate.
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
 
-/// A join failed.
+/// The reason why this server could not join a datacenter.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The token is for another server.
+    /// The token was created for a different server name or datacenter.
     #[error(
-        "the join token is for the server `{token}` of `{token_datacenter}`, but this server is `{name}` of `{datacenter}`: set node_name and datacenter, or make another token"
+        "the join token is for server `{token}` in datacenter `{token_datacenter}`, but this server is `{name}` in `{datacenter}`: set node_name and datacenter to match the token, or create another token"
     )]
     OtherServer {
-        /// The token's name.
+        /// The server name in the token.
         token: Name,
-        /// The token's datacenter.
+        /// The datacenter in the token.
         token_datacenter: Name,
         /// This server's name.
         name: Name,
         /// This server's datacenter.
         datacenter: Name,
     },
-    /// A server refused.
-    #[error("the server {address} refuses the join: {reason}")]
+    /// A server rejected the join request.
+    #[error("server {address} rejected the join request: {reason}")]
     Refused {
-        /// Who.
         address: String,
-        /// Why.
         reason: String,
     },
-    /// No server of the token could be asked.
+    /// None of the servers listed in the token was reachable.
     #[error(
-        "no server of the join token could be asked ({tried}); check that they run and that their gRPC port is reachable, then repeat the same command"
+        "cannot reach any server listed in the join token ({tried}); check that the servers are running and that their gRPC port is reachable, then repeat the same command"
     )]
     Unreachable {
-        /// Each server and what happened.
+        /// Each address with its error.
         tried: String,
     },
     /// A server was reachable, and its certificate was rejected.
     #[error("no server could be verified: {tried}")]
     Untrusted {
-        /// Each server and what happened.
+        /// Each address with its error.
         tried: String,
     },
-    /// A server answered what cannot be.
-    #[error("the server {address} answered the join with a wrong {what}")]
+    /// A server sent an invalid join response.
+    #[error("the join response from server {address} has an invalid {what}")]
     BadAnswer {
-        /// Who.
         address: String,
-        /// What is wrong.
+        /// The invalid field.
         what: &'static str,
     },
-    /// This server's own keys.
+    /// This server's keys could not be generated, read or stored.
     #[error("this server's own keys cannot be used")]
     OwnKeys(#[source] StepError),
 }
@@ -92,17 +90,17 @@ impl From<FirstContactError> for JoinError {
     }
 }
 
-/// What a joiner tells about itself beside its name and key.
+/// The details that a joining server sends in addition to its name and key.
 pub struct Joiner {
-    /// Where it will be reached.
+    /// The addresses that the joining server advertises.
     pub addresses: Addresses,
-    /// Its store.
+    /// The id of the joining server's Raft store.
     pub store: StoreId,
-    /// The highest feature level that it supports.
+    /// The highest feature level that the joining server supports.
     pub supports: FeatureLevel,
 }
 
-/// Joins with the token, stores the certificate, and answers who this server is now.
+/// Joins the datacenter with `token`, stores the issued certificate, and returns this server's new identity.
 pub async fn join(
     token: &JoinTokenText,
     joiner: &Joiner,
@@ -149,9 +147,10 @@ fn accept(
         return Err(bad("datacenter"));
     }
     let roots: Vec<Der> = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
-    // The pinned root has vouched for whom this was asked; it may be a former one.
+    // The pinned root already authenticated the responding server. That root may be retired, so it need not be in this
+    // list.
     if roots.is_empty() {
-        return Err(bad("server CA: it has no root"));
+        return Err(bad("server CA: it contains no root certificate"));
     }
     let chain = chain_pem(&Der::from(response.certificate.as_ref()), &roots);
     keys.activate_server(&chain).map_err(|error| JoinError::OwnKeys(error.into()))?;

@@ -1,5 +1,5 @@
-//! A new datacenter's first contact with the primary: it trusts the pinned server CA and nothing else, learns who the primary is
-//! before it begins, and is admitted once it has a server CA of its own. Every step may be repeated.
+//! Joins a new datacenter to the primary. The datacenter trusts only the pinned server CA, fetches the primary's
+//! identity before it bootstraps, and requests admission once it has its own server CA. Every step is idempotent.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,66 +30,61 @@ use crate::server::{
     reconciler::{Runs, Step, StepError, Task},
 };
 
-/// How long one server of the primary may take to answer.
+/// Timeout of a request to one server of the primary.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// The name of the task that has this datacenter admitted.
+/// The name of [`JoinPrimaryTask`] in logs and in `carrack status`.
 pub const JOIN_PRIMARY: &str = "join the primary";
 
-/// A datacenter could not join.
+/// The reason why this datacenter could not join the primary.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinPrimaryError {
-    /// The token is for another datacenter.
+    /// The token was created for a different datacenter.
     #[error(
-        "the federation token is for the datacenter `{token}`, but this one is `{datacenter}`: set datacenter, or make another token"
+        "the federation token is for datacenter `{token}`, but this datacenter is `{datacenter}`: set datacenter to match the token, or create another token"
     )]
     OtherDatacenter {
-        /// The token's datacenter.
+        /// The datacenter in the token.
         token: Name,
-        /// This one.
+        /// The configured datacenter.
         datacenter: Name,
     },
-    /// The configuration wants another trust domain.
+    /// The configured trust domain differs from the primary's.
     #[error(
-        "the primary's trust domain is `{primary}`, but the configuration says `{configured}`: leave trust_domain out, it is shared by all datacenters and never changes"
+        "the primary's trust domain is `{primary}`, but the configuration sets `{configured}`: remove trust_domain, because all datacenters share one trust domain and it cannot change"
     )]
     OtherTrustDomain {
-        /// The primary's.
         primary: TrustDomain,
-        /// The configured one.
         configured: TrustDomain,
     },
-    /// This server does not listen for other datacenters.
-    #[error("listen.wan is off: a secondary's servers reach the primary and are reached by it over the WAN port")]
+    /// This server's WAN listener is disabled.
+    #[error("listen.wan is off, but the servers of a secondary need the WAN port to connect to the primary and to accept its connections")]
     NoWan,
-    /// A server refused.
-    #[error("the server {address} of the primary refuses: {reason}")]
+    /// A server of the primary rejected the request.
+    #[error("server {address} of the primary rejected the request: {reason}")]
     Refused {
-        /// Who.
         address: String,
-        /// Why.
         reason: String,
     },
-    /// No server of the token could be asked.
+    /// None of the servers listed in the token was reachable.
     #[error(
-        "no server of the federation token could be asked ({tried}); check that the primary runs and that its gRPC port is reachable from here, then repeat the same command; if the primary is behind NAT, add `--server-address` with its external address"
+        "cannot reach any server listed in the federation token ({tried}); check that the primary is running and that its gRPC port is reachable from here, then repeat the same command; if the primary is behind NAT, add `--server-address` with its external address"
     )]
     Unreachable {
-        /// Each server and what happened.
+        /// Each address with its error.
         tried: String,
     },
     /// A server was reachable, and its certificate was rejected.
     #[error("no server of the primary could be verified: {tried}")]
     Untrusted {
-        /// Each server and what happened.
+        /// Each address with its error.
         tried: String,
     },
-    /// A server answered what cannot be.
-    #[error("the server {address} of the primary answered with a wrong {what}")]
+    /// A server of the primary sent an invalid response.
+    #[error("the response from server {address} of the primary has an invalid {what}")]
     BadAnswer {
-        /// Who.
         address: String,
-        /// What is wrong.
+        /// The invalid field.
         what: &'static str,
     },
 }
@@ -104,7 +99,7 @@ impl From<FirstContactError> for JoinPrimaryError {
     }
 }
 
-/// The way to the primary before there is any trust between the two but the token's.
+/// A client for the primary, for use while the federation token is the only trust between the two datacenters.
 pub struct PrimaryContact {
     pub token: FederationTokenText,
     pub network: Arc<dyn Network>,
@@ -112,7 +107,7 @@ pub struct PrimaryContact {
 }
 
 impl PrimaryContact {
-    /// Learns who the primary is. The token is not used up.
+    /// Fetches the primary's identity, server CA and WAN addresses. This does not consume the token.
     pub async fn welcome(&self) -> Result<Datacenter, JoinPrimaryError> {
         let request =
             WelcomeRequest { secret: self.token.secret.to_vec().into(), datacenter: self.token.datacenter.to_string() };
@@ -125,7 +120,7 @@ impl PrimaryContact {
         self.primary(&address, response)
     }
 
-    /// Has this datacenter admitted.
+    /// Requests that the primary admit this datacenter.
     async fn join(&self, facts: &DatacenterFacts) -> Result<(), JoinPrimaryError> {
         let request = JoinFederationRequest {
             secret: self.token.secret.to_vec().into(),
@@ -159,9 +154,10 @@ impl PrimaryContact {
             return Err(bad("trust domain"));
         }
         let server_roots: Vec<Der> = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
-        // The pinned root has vouched for whom this was asked; it may be a former one.
+        // The pinned root already authenticated the responding server. That root may be retired, so it need not be in
+        // this list.
         if server_roots.is_empty() {
-            return Err(bad("server CA: it has no root"));
+            return Err(bad("server CA: it contains no root certificate"));
         }
         Ok(Datacenter {
             name,
@@ -176,7 +172,8 @@ impl PrimaryContact {
     }
 }
 
-/// Has this datacenter admitted by the primary, once it has begun. The first server keeps the token until then.
+/// The task that joins this datacenter to the primary after bootstrap. The first server keeps the federation token
+/// until the join succeeds.
 pub struct JoinPrimaryTask {
     pub keys: Arc<ServerKeys>,
     pub network: Arc<dyn Network>,
@@ -201,7 +198,8 @@ impl Task for JoinPrimaryTask {
             let Some(text) = self.keys.federation_token()? else { return Ok(Step::Idle(LOOK_AGAIN)) };
             let Some(own) = observed.state.own_datacenter() else { return Ok(Step::Idle(LOOK_AGAIN)) };
             if observed.state.progress(Table::Datacenters).heard_at != Timestamp::EPOCH {
-                // The primary lets this datacenter in, so that it has admitted it: only its answer was lost.
+                // The primary accepts this datacenter's connections, so the join succeeded and only its response was
+                // lost.
                 self.keys.forget_federation_token()?;
                 return Ok(Step::Acted);
             }

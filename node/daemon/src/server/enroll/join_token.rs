@@ -1,7 +1,7 @@
-//! Join tokens as text: what a new server needs for its first contact, and the secret that lets it in once.
+//! Join tokens: the data that a new server needs for its first connection, including a one-time secret.
 //!
-//! `carrack-join-1.` and base64url of a JSON object. Whoever has the text can join under the name in it until it is used or ends;
-//! the servers keep only a digest of the secret.
+//! A token is `carrack-join-1.` followed by a base64url-encoded JSON object. Its holder can join under the name in the
+//! token, until the token is used or expires. The servers store only a digest of the secret.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -22,32 +22,30 @@ use super::{
 };
 use crate::server::context::Context;
 
-/// Join tokens among the kinds of tokens.
 const KIND: TokenKind =
     TokenKind { kind: "join", prefix: "carrack-join-1.", command: "carrack token join --node <name>" };
 
-/// A join token, as the joiner reads it.
+/// A parsed join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinTokenText {
-    /// What lets the joiner in.
+    /// The one-time secret that authorizes the server to join.
     pub secret: TokenSecret,
-    /// SHA-256 of the certificate of the server CA's root: whom the joiner trusts before it knows anything else.
+    /// SHA-256 of the server CA's root certificate. The joining server trusts only this root on its first connection.
     pub pin: Digest,
-    /// Where servers answer joiners, as `host:port`.
+    /// The gRPC addresses of the existing servers, as `host:port`.
     pub addresses: Vec<String>,
-    /// The datacenter.
     pub datacenter: Name,
-    /// The name that the joiner must have.
+    /// The name that the joining server must have.
     pub node_name: Name,
 }
 
 impl JoinTokenText {
-    /// The digest under which the servers know it.
+    /// Returns the digest of the secret, which the servers store.
     pub fn digest(&self) -> Digest {
         join_secret_digest(&*self.secret)
     }
 
-    /// The text that an operator carries to the new server. It is a secret.
+    /// Returns the encoded token for use on the new server. The result is a secret.
     pub fn expose_text(&self) -> Zeroizing<String> {
         KIND.encode(&TokenParts {
             secret: self.secret.clone(),
@@ -82,10 +80,11 @@ impl FromStr for JoinTokenText {
     }
 }
 
-/// The longest life of a join token: it is a secret that lies around.
+/// The maximum TTL of a join token. It limits how long a forgotten copy of the secret stays usable.
 pub const JOIN_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// Makes a join token for one named server, and answers its text with its end. `maker`: whose ACL token asks for it.
+/// Creates a join token for the named server. Returns the token and its expiry time. `maker` is the accessor id of the
+/// caller's ACL token.
 pub async fn create_join_token(
     context: &Context,
     node_name: Name,

@@ -15,12 +15,12 @@ use zeroize::Zeroizing;
 use super::token_format::{SECRET_BYTES, TokenKind, TokenSecret};
 use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
 
-/// The lifetime of a one-time token if the request gives none.
+/// The TTL of a one-time token if the request specifies none.
 pub const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CreateTokenError {
-    #[error("the TTL of the {kind} token must be from 1s to {}, but is {}", span(*max), span(*ttl))]
+    #[error("the TTL of the {kind} token must be between 1s and {}, but is {}", span(*max), span(*ttl))]
     BadTtl { kind: &'static str, ttl: Duration, max: Duration },
     /// An external address of a federation token is invalid, or there are too many.
     #[error("{0}")]
@@ -28,7 +28,7 @@ pub enum CreateTokenError {
     #[error("this datacenter has no server CA yet: see `carrack status`")]
     NoServerCa,
     #[error(
-        "no server of this datacenter listens for other datacenters: set `listen.wan` on at least one, and restart it"
+        "no server of this datacenter accepts connections from other datacenters: set `listen.wan` on at least one server, and restart it"
     )]
     NoWan,
     #[error("cannot commit the token")]
@@ -37,7 +37,7 @@ pub enum CreateTokenError {
     Rejected(#[from] Rejection),
 }
 
-/// The values that every new one-time token has.
+/// The values that are common to every kind of new one-time token.
 pub(super) struct NewToken {
     pub(super) secret: TokenSecret,
     /// SHA-256 of the server CA's root certificate.

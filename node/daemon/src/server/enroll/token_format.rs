@@ -1,4 +1,4 @@
-//! The text of the tokens with which servers, datacenters and agents join: a prefix with a version, and base64url of a JSON object.
+//! The encoding of join, federation and agent tokens: a versioned prefix followed by a base64url-encoded JSON object.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
@@ -8,62 +8,59 @@ use carrack_authority::{
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-/// The longest text: eleven servers' addresses fit.
+/// The maximum length of an encoded token. It is enough for the addresses of eleven servers.
 pub const TOKEN_TEXT_BYTES_MAX: usize = 8 * 1024;
-/// The random bytes of a token.
+/// The length of a token's random secret.
 pub const SECRET_BYTES: usize = 32;
 
-/// The secret of a token.
 pub type TokenSecret = Zeroizing<[u8; SECRET_BYTES]>;
 
-/// Text that is no token of the wanted kind.
+/// The reason why a string is not a valid token of the expected kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
-    /// It does not begin as one.
-    #[error("a {kind} token begins with `{prefix}`; make one with `{command}`")]
+    /// The string does not start with the expected prefix.
+    #[error("the {kind} token must start with `{prefix}`; create one with `{command}`")]
     Prefix {
-        /// Which kind of token was wanted.
+        /// The expected kind of token.
         kind: &'static str,
-        /// What it begins with.
+        /// The expected prefix.
         prefix: &'static str,
-        /// The command that makes one.
+        /// The command that creates such a token.
         command: &'static str,
     },
-    /// It is too long.
+    /// The string is longer than [`TOKEN_TEXT_BYTES_MAX`].
     #[error(
-        "the {kind} token has {bytes} bytes, at most {TOKEN_TEXT_BYTES_MAX} are possible: was more than the token pasted?"
+        "the {kind} token is {bytes} bytes long, but the limit is {TOKEN_TEXT_BYTES_MAX}: check that you did not paste more than the token"
     )]
     TooLong {
-        /// Which kind of token was wanted.
+        /// The expected kind of token.
         kind: &'static str,
-        /// Its length.
         bytes: usize,
     },
-    /// It was cut or changed.
-    #[error("the {kind} token is damaged ({reason}): was it cut when it was copied?")]
+    /// The token was truncated or modified.
+    #[error("the {kind} token is damaged ({reason}): check that it was copied completely")]
     Damaged {
-        /// Which kind of token was wanted.
+        /// The expected kind of token.
         kind: &'static str,
-        /// What is wrong.
         reason: String,
     },
 }
 
-/// A kind of token.
+/// The name, prefix and creating command of one kind of token: join, federation or agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TokenKind {
-    /// What it is called.
+    /// The name of the kind in error messages.
     pub kind: &'static str,
-    /// What it begins with; the number is the version of what follows.
+    /// The prefix of the encoded token. Its number is the version of the format.
     pub(crate) prefix: &'static str,
-    /// The command that makes one.
+    /// The command that creates such a token.
     pub command: &'static str,
 }
 
-/// What the tokens say. Each kind has its own of the optional parts.
+/// The contents of a token. Which optional fields are present depends on the kind of token.
 pub(crate) struct TokenParts {
     pub secret: TokenSecret,
-    /// SHA-256 of the certificate of the server CA's root.
+    /// SHA-256 of the server CA's root certificate.
     pub pin: Digest,
     pub addresses: Vec<String>,
     pub primary: Option<Name>,
@@ -72,7 +69,7 @@ pub(crate) struct TokenParts {
     pub node: Option<Name>,
 }
 
-/// The JSON object. An older release refuses a field that it does not know.
+/// The JSON object inside a token. Older releases reject unknown fields.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields {
@@ -89,7 +86,7 @@ struct Fields {
 }
 
 impl TokenKind {
-    /// The parts as text. It is a secret.
+    /// Encodes `parts` as a token string. The result is a secret.
     pub(crate) fn encode(self, parts: &TokenParts) -> Zeroizing<String> {
         let fields = Fields {
             secret: URL_SAFE_NO_PAD.encode(*parts.secret),
@@ -100,11 +97,11 @@ impl TokenKind {
             datacenter: parts.datacenter.to_string(),
             node: parts.node.as_ref().map(ToString::to_string),
         };
-        let json = Zeroizing::new(serde_json::to_vec(&fields).expect("texts always fit JSON"));
+        let json = Zeroizing::new(serde_json::to_vec(&fields).expect("strings always serialize to JSON"));
         Zeroizing::new(format!("{}{}", self.prefix, URL_SAFE_NO_PAD.encode(&*json)))
     }
 
-    /// The parts of a text. Nothing of the text is in the error.
+    /// Decodes a token string. The error does not quote the token.
     pub(crate) fn decode(self, text: &str) -> Result<TokenParts, BadToken> {
         let text = text.trim();
         if text.len() > TOKEN_TEXT_BYTES_MAX {
@@ -112,35 +109,35 @@ impl TokenKind {
         }
         let Self { kind, prefix, command } = self;
         let encoded = text.strip_prefix(prefix).ok_or(BadToken::Prefix { kind, prefix, command })?;
-        let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| self.damaged("it is not base64url"))?;
+        let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| self.damaged("it is not valid base64url"))?;
         let fields = serde_json::from_slice(&Zeroizing::new(json));
-        let fields: Fields = fields.map_err(|_| self.damaged("its fields do not parse"))?;
+        let fields: Fields = fields.map_err(|_| self.damaged("its JSON content is invalid"))?;
         if fields.addresses.is_empty() {
-            return Err(self.damaged("it names no server"));
+            return Err(self.damaged("it lists no server address"));
         }
         let name = |what, text: &str| Name::parse(what, text).map_err(|error| self.damaged(&error.to_string()));
         let trust_domain = fields.trust_domain.map(|text| text.parse()).transpose();
         Ok(TokenParts {
             secret: self.secret(&fields.secret)?,
-            pin: fields.pin.parse().map_err(|_| self.damaged("its pin does not parse"))?,
+            pin: fields.pin.parse().map_err(|_| self.damaged("its CA pin is invalid"))?,
             addresses: fields.addresses,
             primary: fields.primary.map(|text| name("primary datacenter", &text)).transpose()?,
-            trust_domain: trust_domain.map_err(|_| self.damaged("its trust domain does not parse"))?,
+            trust_domain: trust_domain.map_err(|_| self.damaged("its trust domain is invalid"))?,
             datacenter: name("datacenter", &fields.datacenter)?,
             node: fields.node.map(|text| name("node name", &text)).transpose()?,
         })
     }
 
-    /// One of the optional parts, which every token of this kind has.
+    /// Unwraps an optional field that this kind of token requires.
     pub(crate) fn own<T>(self, part: Option<T>) -> Result<T, BadToken> {
         part.ok_or_else(|| self.damaged("a field is missing"))
     }
 
     fn secret(self, text: &str) -> Result<TokenSecret, BadToken> {
-        let secret = URL_SAFE_NO_PAD.decode(text).map_err(|_| self.damaged("its secret does not parse"))?;
+        let secret = URL_SAFE_NO_PAD.decode(text).map_err(|_| self.damaged("its secret is not valid base64url"))?;
         let secret = Zeroizing::new(secret);
         let secret = <[u8; SECRET_BYTES]>::try_from(&**secret);
-        secret.map(Zeroizing::new).map_err(|_| self.damaged("its secret has a wrong length"))
+        secret.map(Zeroizing::new).map_err(|_| self.damaged("its secret has the wrong length"))
     }
 
     fn damaged(self, reason: &str) -> BadToken {

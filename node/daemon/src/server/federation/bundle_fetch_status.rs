@@ -9,14 +9,16 @@ use std::{
 use carrack_authority::{State, spiffe::TrustDomain, trust::FederatedBundle};
 use tokio::time::Instant;
 
-/// The last fetch of each federated bundle. It is kept in memory only.
+/// The result of the last fetch of each federated bundle. It is kept in memory only.
 #[derive(Default)]
 pub struct BundleTroubles(Mutex<BTreeMap<TrustDomain, LastFetch>>);
 
 pub(crate) struct LastFetch {
-    /// The record after the fetch. The result does not apply once its endpoint or document is replaced.
+    /// The bundle's record after the fetch. The result no longer applies once the record's endpoint or document is
+    /// replaced.
     pub(crate) bundle: Arc<FederatedBundle>,
-    /// A follower does not store the result, so a new leader fetches again at once.
+    /// Whether this server was the leader during the fetch. A follower does not commit the fetched bundle, so it
+    /// fetches again as soon as it becomes the leader.
     pub(crate) was_leader: bool,
     pub(crate) next: Instant,
     pub(crate) error: Option<String>,
@@ -30,12 +32,12 @@ impl LastFetch {
 }
 
 impl BundleTroubles {
-    /// The error of the last fetch of this bundle.
+    /// Returns the error of the last fetch of this bundle, if that fetch failed.
     pub fn of(&self, bundle: &FederatedBundle) -> Option<String> {
         self.lock().get(&bundle.trust_domain).filter(|last| last.applies_to(bundle))?.error.clone()
     }
 
-    /// The time until the next fetch of this bundle. Zero means that it is due.
+    /// Returns the time until the next fetch of this bundle. Zero means that the fetch is due.
     pub(crate) fn due_in(&self, bundle: &FederatedBundle, is_leader: bool) -> Duration {
         let all = self.lock();
         let last =

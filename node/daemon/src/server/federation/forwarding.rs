@@ -1,4 +1,5 @@
-//! The way to other datacenters for clients' requests: a request goes there with its own token and comes back as it was answered.
+//! Forwards client HTTP requests to other datacenters. A request carries the client's own token, and the response is
+//! returned unchanged.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -20,71 +21,68 @@ use tonic::{Code, Status};
 use super::wan::{Reached, WAN_MESSAGE_BYTES_MAX, WanChannels};
 use crate::server::grpc_client::within;
 
-/// The least time in which it is worth asking another server.
+/// The minimum time that must remain before the deadline to retry on another server.
 const RETRY_WITHIN: Duration = Duration::from_secs(1);
-/// The longest path with its query: what the HTTP edge reads.
+/// The maximum length of the path and query. It equals the limit of the HTTP server.
 const PATH_BYTES_MAX: usize = 16 * 1024;
-/// The most headers of a request or an answer: the edge sends and takes a handful.
+/// The maximum number of headers in a forwarded request or response. The HTTP API forwards only a few.
 const HEADERS_MAX: usize = 32;
 
-/// A client's request on its way to another datacenter.
+/// A client's HTTP request that is forwarded to another datacenter.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ForwardedRequest {
-    /// The method.
     pub method: Method,
-    /// The path and the query, without a token in it.
+    /// The path and the query, with any token removed.
     pub path_and_query: String,
-    /// The headers that matter; the token is among them.
+    /// The headers that the API uses, including the token.
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// The body.
     pub body: Bytes,
 }
 
 impl fmt::Debug for ForwardedRequest {
-    /// Neither path nor headers are shown: a token is in the one, and is pasted into the other.
+    /// Omits the headers, which contain the token, and the path, into which users sometimes paste a token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ForwardedRequest({}, {} bytes)", self.method, self.body.len())
     }
 }
 
-/// The answer of another datacenter.
+/// Another datacenter's response to a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedResponse {
-    /// The status.
     pub status: StatusCode,
-    /// The headers that matter.
+    /// The headers to pass on to the client.
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// The body.
     pub body: Bytes,
-    /// The revision that the followed table of a write has there.
+    /// After a write to a replicated table, the table's revision in the primary's log. The sender waits until it has
+    /// replicated that revision.
     pub index: u64,
 }
 
-/// A request was not answered by another datacenter.
+/// The reason why a request that was forwarded to another datacenter got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// There is no such datacenter.
-    #[error("{NO_PATH_TO_DATACENTER} `{}`; known are {}", Given::new(datacenter), known.join(", "))]
+    /// The datacenter does not exist.
+    #[error("{NO_PATH_TO_DATACENTER} `{}`; known datacenters: {}", Given::new(datacenter), known.join(", "))]
     Unknown {
-        /// What was named.
+        /// The requested name.
         datacenter: String,
-        /// Those that are known, this one too.
+        /// The names of all known datacenters, including this one.
         known: Vec<String>,
     },
-    /// It could not be reached, so nothing was done.
+    /// The datacenter was unreachable, so the request was not executed.
     #[error("{0}")]
     Unreachable(WanError),
-    /// It has enough to do, and has not done it.
+    /// The datacenter is overloaded and did not execute the request.
     #[error("{0}")]
     Busy(WanError),
-    /// The connection broke when the request was on its way: it may have been done.
+    /// The connection failed after the request was sent, so the request may have been executed.
     #[error("{0}")]
     OutcomeUnknown(WanError),
 }
 
-/// The way to other datacenters.
+/// A client that forwards HTTP requests to other datacenters.
 pub trait OtherDatacenters: Send + Sync {
-    /// Has a request answered there, or given up after that time.
+    /// Forwards `request` to `datacenter` and returns the response. Times out after `duration`.
     fn call<'a>(
         &'a self,
         datacenter: &'a str,
@@ -93,7 +91,7 @@ pub trait OtherDatacenters: Send + Sync {
     ) -> BoxFuture<'a, Result<ForwardedResponse, CallError>>;
 }
 
-/// The way over the WAN, to the datacenters that the state records.
+/// Forwards requests over the WAN to the datacenters in the replicated state.
 pub struct WanCalls {
     pub replica: Replica,
     pub channels: Arc<WanChannels>,
@@ -117,7 +115,7 @@ impl OtherDatacenters for WanCalls {
             let answered = self.ask(&found, request.clone(), deadline).await;
             let is_time_left = deadline.saturating_duration_since(Instant::now()) >= RETRY_WITHIN;
             match answered {
-                // The server that was spoken to is gone: a read may be asked of the next one.
+                // The connected server became unreachable. A read is safe to retry on another server.
                 Err(first @ CallError::OutcomeUnknown(WanError::Unreachable { .. })) if is_read && is_time_left => {
                     match self.ask(&found, request, deadline).await {
                         Err(CallError::Unreachable(_)) => Err(first),
@@ -140,7 +138,7 @@ impl WanCalls {
     ) -> Result<ForwardedResponse, CallError> {
         let reached = timeout_at(deadline, self.channels.reach(datacenter)).await;
         let reached = reached.unwrap_or_else(|_| {
-            let (datacenter, reason) = (datacenter.name.clone(), "no server of it answered in time".into());
+            let (datacenter, reason) = (datacenter.name.clone(), "none of its servers responded in time".into());
             Err(WanError::Unreachable { datacenter, reason })
         });
         let reached = reached.map_err(CallError::Unreachable)?;
@@ -151,7 +149,7 @@ impl WanCalls {
         let answer = within(left, to_wire(request), |request| async move { calls.call(request).await }).await;
         let answer = answer.map_err(|status| match self.failed(&reached, &status) {
             busy @ WanError::Busy { .. } => CallError::Busy(busy),
-            // It was refused before anything was done for the client.
+            // The remote server refused the call before it executed the client's request.
             refused @ WanError::Refused { .. } => CallError::Unreachable(refused),
             other => CallError::OutcomeUnknown(other),
         })?;
@@ -162,7 +160,8 @@ impl WanCalls {
         response_from_wire(answer).map_err(unreadable)
     }
 
-    /// A slow answer says nothing against its server: one that is gone is found by the probes of its connection.
+    /// Converts a failed call into a [`WanError`]. A timeout does not cause a failover, because the server may only be
+    /// slow. Keep-alive probes detect a server that is down.
     fn failed(&self, reached: &Reached, status: &Status) -> WanError {
         match status.code() {
             Code::DeadlineExceeded => {
@@ -178,7 +177,7 @@ fn known_datacenters(state: &State) -> Vec<String> {
     own.into_iter().chain(state.datacenters().map(|other| other.name.to_string())).collect()
 }
 
-/// A request as it is sent.
+/// Converts a request to its protobuf form.
 pub fn to_wire(request: ForwardedRequest) -> CallRequest {
     CallRequest {
         method: request.method.to_string(),
@@ -188,12 +187,12 @@ pub fn to_wire(request: ForwardedRequest) -> CallRequest {
     }
 }
 
-/// The request that another datacenter's server sent.
+/// Validates and converts a request that a server of another datacenter sent.
 pub fn request_from_wire(message: CallRequest) -> Result<ForwardedRequest, BadMessage> {
     if message.path_and_query.len() > PATH_BYTES_MAX {
         return Err(bad(
             "path",
-            format!("it has {} bytes, at most {PATH_BYTES_MAX} are read", message.path_and_query.len()),
+            format!("it is {} bytes long, but the limit is {PATH_BYTES_MAX}", message.path_and_query.len()),
         ));
     }
     Ok(ForwardedRequest {
@@ -204,7 +203,7 @@ pub fn request_from_wire(message: CallRequest) -> Result<ForwardedRequest, BadMe
     })
 }
 
-/// An answer as it is sent.
+/// Converts a response to its protobuf form.
 pub fn response_to_wire(response: ForwardedResponse) -> CallResponse {
     CallResponse {
         status: response.status.as_u16().into(),
@@ -214,7 +213,7 @@ pub fn response_to_wire(response: ForwardedResponse) -> CallResponse {
     }
 }
 
-/// The answer that a server sent.
+/// Validates and converts a response that a server of another datacenter sent.
 pub fn response_from_wire(message: CallResponse) -> Result<ForwardedResponse, BadMessage> {
     let status = u16::try_from(message.status).map_err(|error| bad("status", error))?;
     Ok(ForwardedResponse {
@@ -235,7 +234,7 @@ fn headers_to_wire(headers: &[(HeaderName, HeaderValue)]) -> Vec<Header> {
 
 fn headers_from_wire(headers: Vec<Header>) -> Result<Vec<(HeaderName, HeaderValue)>, BadMessage> {
     if headers.len() > HEADERS_MAX {
-        return Err(bad("headers", format!("there are {}, at most {HEADERS_MAX} are read", headers.len())));
+        return Err(bad("headers", format!("there are {} headers, but the limit is {HEADERS_MAX}", headers.len())));
     }
     let header = |header: Header| {
         let name = header.name.parse().map_err(|error| bad("header", error))?;

@@ -1,4 +1,5 @@
-//! Records whether partners poll this server, so that a rotation waits for them regardless of which server is the leader.
+//! Records whether federated trust domains poll this server for its bundle, so that a rotation waits for them
+//! regardless of which server is the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,10 +10,10 @@ use tokio::time::Instant;
 
 use crate::server::reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task};
 
-/// Keeps this server's recorded refresh hint equal to its configuration.
+/// The task that keeps this server's refresh hint in the replicated state equal to the configured one.
 pub struct RefreshHintTask {
     pub node: NodeId,
-    /// `None` if partners do not poll this server.
+    /// The configured refresh hint, or `None` if no federated trust domain polls this server.
     pub refresh_hint: Option<Duration>,
     pub replica: Replica,
 }
@@ -39,7 +40,7 @@ impl Task for RefreshHintTask {
             };
             let proposed = self.replica.propose(update, Instant::now() + PROPOSE_WITHIN).await?;
             proposed.outcome.accepted()?;
-            // Otherwise the next step would propose the same update.
+            // Wait until the update is applied locally, or the next step would propose it again.
             self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
             Ok(Step::Acted)
         }

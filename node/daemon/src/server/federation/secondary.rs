@@ -1,4 +1,4 @@
-//! In a secondary: the leader's dealings with the primary, for as long as it leads.
+//! Runs replication from the primary while this server is the leader of a secondary datacenter.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Runs until `stopped` turns true. In the primary it has nothing to do.
+/// Replicates from the primary whenever this server is the leader, until `stopped` becomes `true`. Does nothing in the
+/// primary datacenter.
 pub async fn follow_primary(
     replica: Replica,
     log: Arc<dyn Log>,
@@ -35,7 +36,7 @@ pub async fn follow_primary(
                 () = publish(&status, &mut seen) => {}
                 () = lead(&replica, |leadership| !leadership.is_ready_leader()) => {}
             }
-            // Another server leads and knows more.
+            // This server lost leadership, so its replication status is stale.
             status.send_replace(None);
         }
     };
@@ -45,7 +46,7 @@ pub async fn follow_primary(
     }
 }
 
-/// Whether this datacenter is a secondary, once it has begun: it stays what it is.
+/// Waits until the datacenter is bootstrapped, and returns whether it is a secondary. The result never changes.
 async fn is_secondary(replica: &Replica) -> bool {
     loop {
         let state = &replica.state().state;
@@ -54,14 +55,14 @@ async fn is_secondary(replica: &Replica) -> bool {
         }
         let deadline = Instant::now() + LOOK_AGAIN;
         if let Err(error) = replica.wait_for(WatchKey::Cluster, Revision(0), deadline).await {
-            log::debug!(%error, "the datacenter's beginning is looked for again later");
+            log::debug!(%error, "cannot watch for the datacenter's bootstrap; checking again later");
             sleep_until(deadline).await;
         }
     }
 }
 
 async fn lead(replica: &Replica, is_so: impl FnMut(&Leadership) -> bool) {
-    // The sender lives as long as the replica; when it is gone the stop signal ends this task.
+    // The sender is dropped only with the replica. In that case, wait for the stop signal to end this task.
     if replica.subscribe().wait_for(is_so).await.is_err() {
         std::future::pending::<()>().await;
     }

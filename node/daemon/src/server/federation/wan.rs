@@ -1,4 +1,5 @@
-//! What the federation needs of this server: its replicated log, its CA provider, and the way to other datacenters' servers.
+//! Implements the ports of the `federation` crate for this server: the replicated log, the CA provider, and the WAN
+//! connections to other datacenters.
 
 pub(crate) mod nat;
 
@@ -61,21 +62,23 @@ use crate::server::{
     grpc_client::{connect, reason, within},
 };
 
-/// The largest message between datacenters: some records of a table, or a client's request with its body.
+/// The maximum size of a message between datacenters. A message holds a batch of table records, or a forwarded request
+/// with its body.
 pub const WAN_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How often a connection to another datacenter is probed, and how long it has to answer: a half-open one is found by it, and clients
-/// wait for nothing no longer than for both.
+/// The HTTP/2 keep-alive interval and timeout of WAN connections. A half-open connection blocks clients for at most the
+/// sum of the two.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// How long reaching any server of another datacenter may take: longer than a lost SYN, and not so long that clients wait for nothing.
+/// Timeout for connecting to any server of another datacenter. It allows for a lost SYN, but keeps clients from waiting
+/// long.
 const REACH_WITHIN: Duration = Duration::from_secs(4);
-/// How long it is believed that nobody there answers: a herd of clients does not dial for each of them.
+/// How long a failure to reach a datacenter is cached, so that a burst of requests does not dial once per request.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// How long the primary may take to open a stream.
+/// Timeout for opening a replication stream from the primary.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
-/// How long another datacenter may take to answer a request that is no stream.
+/// Timeout of a unary request to another datacenter.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// The replicated log of this datacenter.
+/// The federation's [`Log`] port, backed by this datacenter's Raft log.
 pub struct ReplicaLog {
     replica: Replica,
     presence: Arc<Presence>,
@@ -110,7 +113,7 @@ impl Log for ReplicaLog {
             let changes = after.into_iter().map(|(key, revision)| {
                 async move {
                     if let Err(error) = self.replica.wait_for(key, revision, deadline).await {
-                        log::debug!(%error, "a change is not waited for");
+                        log::debug!(%error, "cannot watch the state for changes; waiting until the deadline");
                         sleep_until(deadline).await;
                     }
                 }
@@ -146,11 +149,11 @@ impl Log for ReplicaLog {
                     Some(after) => ending_digest(&state, table, reads, after),
                 };
                 if done.send(digest).is_err() {
-                    log::debug!(%table, "the stream ended before its table was compared");
+                    log::debug!(%table, "the replication stream closed before the table digest was computed");
                 }
             };
             if let Err(error) = self.workers.run("followed-digest", work.boxed()) {
-                log::warn!(%error, %table, "a table is not compared between the datacenters");
+                log::warn!(%error, %table, "cannot compute the digest that compares a table between the datacenters");
                 return None;
             }
             digest.await.ok()?
@@ -190,25 +193,25 @@ impl IssuerSigner for ProviderSigner {
     }
 }
 
-/// Connections to servers of other datacenters: one at a time for each, to whichever of them answers.
+/// The pool of WAN connections. It holds one connection per datacenter, to the first server that responds.
 pub struct WanChannels {
     dialer: WanDialer,
     search: Arc<Search>,
     ways: Mutex<BTreeMap<Name, Way>>,
 }
 
-/// The way to one datacenter.
+/// The connection state for one datacenter.
 #[derive(Default)]
 struct Way {
-    /// The server that is spoken to, by its address.
+    /// The address and channel of the connected server.
     open: Option<(String, Channel)>,
-    /// The addresses that were recorded when it was opened.
+    /// The datacenter's recorded WAN addresses at the time when the connection was opened.
     recorded: Vec<String>,
-    /// The address that failed last: the others are tried before it.
+    /// The address that failed most recently. It is tried after all others.
     failed: Option<String>,
-    /// Until when nobody is dialled again, because nobody answered just now, and why.
+    /// Set when no server was reachable: the time until which dialing is suspended, and the error to return until then.
     unreachable: Option<(Instant, WanError)>,
-    /// Held while its servers are dialled: who wants to speak to them meanwhile waits for what comes of it.
+    /// Held while dialing, so that concurrent requests wait for that attempt instead of starting their own.
     dialling: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -223,10 +226,10 @@ struct Attempts {
 
 impl Attempts {
     fn into_error(mut self, datacenter: Name) -> WanError {
-        // The same failures give the same text, in whichever order they occurred.
+        // Sort, so that the message does not depend on the order in which the attempts failed.
         self.errors.sort();
         let reason =
-            if self.errors.is_empty() { "it has sent no address of a server".into() } else { self.errors.join("; ") };
+            if self.errors.is_empty() { "it has not advertised any server address".into() } else { self.errors.join("; ") };
         if self.has_tls_failure {
             WanError::Tls { datacenter, reason }
         } else {
@@ -235,7 +238,7 @@ impl Attempts {
     }
 }
 
-/// A server of another datacenter.
+/// A connection to a server of another datacenter.
 pub struct Reached {
     pub channel: Channel,
     pub datacenter: Name,
@@ -254,7 +257,7 @@ impl WanChannels {
         Self { dialer, search, ways: Mutex::default() }
     }
 
-    /// The server in use, or of the next that can be reached.
+    /// Returns the current connection to `datacenter`, or connects to any reachable server there.
     pub(crate) async fn reach(&self, datacenter: &Datacenter) -> Result<Reached, WanError> {
         let (address, channel) = self.channel(datacenter).await?;
         Ok(Reached { channel, datacenter: datacenter.name.clone(), address })
@@ -277,13 +280,13 @@ impl WanChannels {
                 return Ok(open);
             }
         }
-        // None is where it was: a configured server may say where they are now.
+        // No recorded address works. Query the configured servers for the datacenter's current addresses.
         let (found, mut failures) = self.search.wan_addresses_of(name).await;
         tried.errors.append(&mut failures);
         if let Some(open) = self.open(datacenter, &found, &mut tried).await {
             return Ok(open);
         }
-        // Behind NAT, it reports internal addresses, and the configured host is its external one.
+        // A datacenter behind NAT reports internal addresses, so try the configured hosts with the reported ports.
         let mut external = with_hosts_of(&self.search.configured, &found);
         external.retain(|address| !found.contains(address) && !datacenter.wan_addresses.contains(address));
         if let Some(open) = self.open(datacenter, &external, &mut tried).await {
@@ -294,7 +297,7 @@ impl WanChannels {
         Err(error)
     }
 
-    /// Opens the way to whichever of these addresses answers first; what happened to each if none does.
+    /// Connects to the first of `addresses` that responds, and caches the connection. Failures are added to `tried`.
     async fn open(
         &self,
         datacenter: &Datacenter,
@@ -311,17 +314,17 @@ impl WanChannels {
             }
             Ok(None) => None,
             Err(_) => {
-                tried.errors.push(format!("{}: no answer within {} s", addresses.join(", "), REACH_WITHIN.as_secs()));
+                tried.errors.push(format!("{}: no response within {} s", addresses.join(", "), REACH_WITHIN.as_secs()));
                 None
             }
         }
     }
 
-    /// The server in use, or why none can be reached, if that is known.
+    /// Returns the cached connection, or the cached error if the datacenter was just found unreachable.
     fn known(&self, datacenter: &Datacenter) -> Option<Result<(String, Channel), WanError>> {
         let ways = self.lock();
         let way = ways.get(&datacenter.name)?;
-        // One that was found elsewhere is spoken to until another record says where they are.
+        // A connection to a discovered address stays in use until the datacenter's recorded addresses change.
         let is_there =
             |address: &String| datacenter.wan_addresses.contains(address) || datacenter.wan_addresses == way.recorded;
         if let Some(open) = way.open.clone().filter(|(address, _)| is_there(address)) {
@@ -331,7 +334,8 @@ impl WanChannels {
         Some(Err(error))
     }
 
-    /// Dials all of them at once; the first that answers is taken. Failures are added to `tried`.
+    /// Dials all `addresses` concurrently and returns the first connection that succeeds. Failures are added to
+    /// `tried`.
     async fn race(&self, datacenter: &Name, addresses: &[String], tried: &mut Attempts) -> Option<(String, Channel)> {
         let dialing = addresses.iter().map(|address| async move { (address, self.connect(datacenter, address).await) });
         let mut dialing: FuturesUnordered<_> = dialing.collect();
@@ -347,7 +351,7 @@ impl WanChannels {
         None
     }
 
-    /// The addresses, and apart from them the one that failed last.
+    /// Splits the datacenter's addresses into those to try first and the one that failed most recently.
     fn in_turn(&self, datacenter: &Datacenter) -> (Vec<String>, Vec<String>) {
         let failed = self.lock().get(&datacenter.name).and_then(|way| way.failed.clone());
         datacenter.wan_addresses.iter().cloned().partition(|address| Some(address) != failed.as_ref())
@@ -365,7 +369,8 @@ impl WanChannels {
         connect(settings, dial).await
     }
 
-    /// What a failed request says; after a failure of the connection or of the server, the next request goes to another server.
+    /// Converts a failed request into a [`WanError`]. After a connection or server failure, the next request goes to
+    /// another server.
     pub fn failed(&self, reached: &Reached, status: &Status) -> WanError {
         let refusals = [
             Code::PermissionDenied,
@@ -388,7 +393,7 @@ impl WanChannels {
         WanError::Unreachable { datacenter, reason: reason(status) }
     }
 
-    /// Whether `datacenter` refuses this datacenter as unknown, and none of its servers accepts it.
+    /// Returns whether a server of `datacenter` rejects this datacenter as unknown, and none of its servers accepts it.
     pub(crate) async fn is_unknown_to(&self, datacenter: &Datacenter) -> bool {
         let probe = |address| timeout(REACH_WITHIN, self.dialer.connect_confirmed(&datacenter.name, address));
         let results = join_all(datacenter.wan_addresses.iter().map(String::as_str).map(probe)).await;
@@ -397,7 +402,7 @@ impl WanChannels {
         finished().all(Result::is_err) && finished().any(|result| result.as_ref().is_err_and(|error| is_unknown(error)))
     }
 
-    /// Speaks to another server of a datacenter next, if it is this one that is spoken to.
+    /// Drops the connection to `datacenter` if it goes to `address`, so that the next request prefers another server.
     fn leave(&self, datacenter: &Name, address: &str) {
         let mut ways = self.lock();
         let way = ways.entry(datacenter.clone()).or_default();
@@ -412,7 +417,7 @@ impl WanChannels {
     }
 }
 
-/// The way from this datacenter to the primary.
+/// A secondary's gRPC client for the primary datacenter.
 pub struct ToPrimary(pub Arc<WanChannels>);
 
 impl FromPrimary for ToPrimary {
@@ -429,7 +434,7 @@ impl FromPrimary for ToPrimary {
             let request = FollowRequest { table: table_to_wire(table).into(), from, reads: reads.0 };
             let opened = timeout(OPEN_WITHIN, async { reached.wan().follow(request).await }).await;
             let opened = opened.unwrap_or_else(|_| {
-                let reason = format!("no stream was opened within {} s", OPEN_WITHIN.as_secs());
+                let reason = format!("the replication stream did not open within {} s", OPEN_WITHIN.as_secs());
                 Err(Status::deadline_exceeded(reason))
             });
             let opened = opened.map_err(|status| self.0.failed(&reached, &status))?;

@@ -1,15 +1,16 @@
-//! Since when issuing is halted, as far as this server has seen it: the replicated state says only whether it is.
+//! Tracks how long this server has observed issuing to be halted. The replicated state has only a flag, without a time.
 
 use std::sync::{Mutex, PoisonError};
 
 use carrack_authority::time::Timestamp;
 
-/// The first look, by the log's time, that found issuing halted since it was on.
+/// The cluster time at which this server first observed the current halt.
 #[derive(Debug, Default)]
 pub struct HaltSeen(Mutex<Option<Timestamp>>);
 
 impl HaltSeen {
-    /// Takes a look. It was halted at the answered time or before; `None`: it is not.
+    /// Records whether issuing is halted `now`. Returns the time at which the current halt was first observed, or
+    /// `None` if issuing is not halted. The halt may have started earlier.
     pub fn look(&self, is_halted: bool, now: Timestamp) -> Option<Timestamp> {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *since = is_halted.then(|| since.unwrap_or(now));

@@ -1,4 +1,5 @@
-//! This server's issuer: a key made here, a request through the log, the leader's answer checked and put to work.
+//! Obtains and renews this server's issuer certificate. The task generates a key, requests a certificate through the
+//! Raft log, verifies the certificate that the leader signs, and activates it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,11 +30,13 @@ use tokio::time::Instant;
 use super::service::{ActiveIssuer, IssuingDesk};
 use crate::server::reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task};
 
-/// The name of this task in status.
+/// The name of [`OwnIssuerTask`] in logs and in `carrack status`.
 pub const OWN_ISSUER: &str = "own issuer";
 
-/// The issuers that this process has asked for, and when each came. Where the log's time is ahead by as much as issuers live, one that is dated
-/// rightly can be due for renewal as it comes: the next one would be no better, and half of what is left of it passes first.
+/// The issuers that this process has requested, each with the time at which it arrived.
+///
+/// If cluster time is ahead by about an issuer's TTL, a correctly dated issuer can be due for renewal on arrival. A
+/// replacement would be due as well, so renewal waits for half of the issuer's remaining lifetime.
 #[derive(Default)]
 struct FreshIssuers(Mutex<BTreeMap<KeyId, Option<Timestamp>>>);
 
@@ -46,7 +49,8 @@ impl FreshIssuers {
         self.lock().contains_key(issuer)
     }
 
-    /// Until when none is asked for, by root, because of an issuer that signs.
+    /// Returns, for each root, the time until which renewal is deferred because a usable issuer was already due on
+    /// arrival.
     fn rest(&self, state: &State, now: Timestamp, signs: impl Fn(&Issuer) -> bool) -> BTreeMap<KeyId, Timestamp> {
         let mut fresh = self.lock();
         let is_asked_for = |id: &KeyId| state.issuer_requests().any(|request| request.key == *id);
@@ -61,18 +65,20 @@ impl FreshIssuers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyId, Option<Timestamp>>> {
-        // Each change is whole: a panic leaves nothing half done.
+        // Poisoning is harmless: each update is atomic, so a panic cannot leave the map inconsistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// In a secondary: the issuers that have not begun by the clocks here, by root. Another one helps if the primary's clocks were ahead and are
-/// right again; if those here are behind, each one is the same. The server cannot tell which, so the pauses between them grow.
+/// Backoff, per root, for replacing issuers that are not yet valid according to a secondary's clocks.
+///
+/// A replacement helps if the primary's clocks were ahead and have been corrected. It does not help if the secondary's
+/// clocks are behind. The server cannot distinguish the two cases, so it backs off exponentially.
 #[derive(Default)]
 struct Early(Mutex<BTreeMap<KeyId, Wait>>);
 
 impl Early {
-    /// Until when none is asked for in the place of these, by root.
+    /// Returns, for each root, the time until which no replacement for these not-yet-valid issuers is requested.
     fn rest<'a>(&self, early: impl Iterator<Item = &'a Issuer>, now: Timestamp) -> BTreeMap<KeyId, Timestamp> {
         let mut waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (former, mut rests) = (std::mem::take(&mut *waits), BTreeMap::new());
@@ -86,8 +92,10 @@ impl Early {
     }
 }
 
-/// In a secondary: since when the server has waited for the answer to one request, and for how long it does. The primary answers one key with
-/// one certificate, and what it signed while its clocks were hours ahead is not valid here: only another key helps.
+/// The timeout of a secondary's pending issuer request.
+///
+/// The primary always returns the same certificate for the same key. If it signed that certificate while its clocks
+/// were hours ahead, the certificate is not valid here, and only a request with a new key helps.
 #[derive(Default)]
 struct Waiting(Mutex<Option<Wait>>);
 
@@ -100,10 +108,12 @@ struct Wait {
 
 impl Wait {
     const PATIENCE_MIN: Duration = Duration::from_secs(60);
-    /// Each answer stays recorded in the primary until it ends.
+    /// The backoff grows to an hour, because the primary keeps a record of every issuer that it signs until that issuer
+    /// expires.
     const PATIENCE_MAX: Duration = Duration::from_secs(3600);
 
-    /// The wait for a key: `former` goes on if it is for the same one, and otherwise a wait twice as long begins.
+    /// Returns the backoff for `key`. Continues `former` if it is for the same key, and otherwise starts a wait that is
+    /// twice as long.
     fn after(former: Option<Self>, key: KeyId, now: Timestamp) -> Self {
         match former {
             Some(wait) if wait.key == key => Self { since: wait.since.min(now), ..wait },
@@ -114,7 +124,8 @@ impl Wait {
 }
 
 impl Waiting {
-    /// The key that is waited for in vain: the primary was heard for long enough, and has not given a certificate that is valid here.
+    /// Returns the key of the pending request if that request has timed out: the primary was reachable for long enough,
+    /// but sent no certificate that is valid here.
     fn in_vain(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let request = state.issuer_requests().find(|request| request.node == node);
@@ -129,7 +140,7 @@ impl Waiting {
     }
 }
 
-/// Keeps this server able to sign.
+/// The task that keeps a valid issuer active on this server.
 pub struct OwnIssuerTask {
     node: NodeId,
     replica: Replica,
@@ -179,7 +190,8 @@ impl OwnIssuerTask {
         self.keep_certified_key(state)?;
         let held = self.keys.held_issuers()?;
         if let Err(error) = self.put_to_work(state, &held) {
-            // What signs now may be retired: nothing that it signed would be recorded, and this server would not say so.
+            // The current issuer may be retired. The log would reject all of its leaves while this server reported no
+            // problem, so deactivate it.
             let is_live = self.desk.issuer().and_then(|id| state.issuer(&id)).is_some_and(|issuer| self.is_own(issuer));
             if !is_live {
                 self.desk.withdraw();
@@ -207,7 +219,7 @@ impl OwnIssuerTask {
         Ok(Step::Idle(pause))
     }
 
-    /// Until when this server asks for no issuer, by root.
+    /// Returns, for each root, the time until which this server does not request a new issuer.
     fn rests(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
         let signs = |issuer: &Issuer| self.is_own(issuer) && held.contains(&issuer.id);
         let mut rests = self.fresh.rest(state, now, signs);
@@ -219,7 +231,8 @@ impl OwnIssuerTask {
         rests
     }
 
-    /// A key whose certificate is recorded, under whichever root, waits no more: the next one does not take its place.
+    /// Promotes a pending key whose certificate is recorded under any root, so that the next pending key does not
+    /// overwrite it.
     fn keep_certified_key(&self, state: &State) -> Result<(), StepError> {
         let (held, active) = (self.keys.held_issuers()?, self.keys.issuers()?);
         for id in held.into_iter().filter(|id| !active.contains(id)) {
@@ -230,8 +243,8 @@ impl OwnIssuerTask {
         Ok(())
     }
 
-    /// Asks for an issuer with a new key: decided on a linearizable read, because a server that has just restarted may not have
-    /// applied yet that it has asked, or was answered.
+    /// Requests an issuer with a new key. Checks the need again with a linearizable read, because a restarted server
+    /// may not have applied its earlier request or the response yet.
     async fn ask(&self, root: KeyId, in_vain: Option<KeyId>) -> Result<(), StepError> {
         let read = self.replica.read_linearizable(Instant::now() + PROPOSE_WITHIN).await?;
         let state = &read.state;
@@ -243,7 +256,7 @@ impl OwnIssuerTask {
         if to_ask(&own, |root| rests.contains_key(root)) != Some(root) {
             return Ok(());
         }
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not bootstrapped yet")?;
         let key = self.keys.new_issuer_key(state.ca_config().config.key_kind)?;
         let signer = self.keys.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Issuer(&cluster.trust_domain))?;
@@ -259,17 +272,19 @@ impl OwnIssuerTask {
         let proposed = self.replica.propose(Command::RequestIssuer(request), Instant::now() + PROPOSE_WITHIN).await?;
         proposed.outcome.accepted()?;
         self.fresh.expect(public_key.id);
-        // The next look must see the request, or it would be made again.
+        // Wait until the request is applied locally, or the next step would repeat it.
         self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
         Ok(())
     }
 
-    /// Gives the desk the newest live issuer under the active root whose key is here. One whose key is gone is replaced.
+    /// Activates the newest live issuer under the active root for which this server has the key. An issuer whose key is
+    /// lost is skipped, and gets replaced.
     fn put_to_work(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
         let (active, now) = (state.roots(Ca::Mesh).active(), self.replica.log_time());
         let newest = active.and_then(|root| {
             let own = state.issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
-            // One that has ended is recorded for a while after the datacenter slept; one that has not begun was made by wrong clocks.
+            // An expired issuer stays in the state for a while after a long outage of the datacenter. A not-yet-valid
+            // issuer was signed while the clocks were wrong.
             let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
             let own = own.filter(|issuer| held.contains(&issuer.id) && is_valid(issuer));
             own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
@@ -285,21 +300,21 @@ impl OwnIssuerTask {
         }
         let key = self.keys.activate_issuer(issuer.id)?;
         let signer = self.keys.signer(&key)?;
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not bootstrapped yet")?;
         let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
         let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
         let certificate = issuer.certificate.as_bytes();
         check_issuer(certificate, signer.public_key(), &root_facts, &trust_domain, self.replica.log_time())?;
-        // A key that signs what nobody can verify is found here, and not by every client.
+        // Self-test the key, so that invalid signatures are detected here instead of by every client.
         let test = build_csr(&*signer, &RequestedName::Issuer(&trust_domain))?;
         if let Err(error) = VerifiedIssuerCsr::verify(test.as_bytes(), &CsrLimits::default()) {
             self.keys.delete_issuer(issuer.id)?;
             let text =
-                format!("the key of issuer {} signs wrongly and is deleted; another issuer is asked for", issuer.id);
+                format!("the key of issuer {} produces invalid signatures and was deleted; requesting another issuer", issuer.id);
             return Err(StepError::from(format!("{text}: {error}")));
         }
         self.desk.work_with(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
-        log::info!(issuer = %issuer.id, root = %root.made.id, until = %issuer.not_after, "this server issues");
+        log::info!(issuer = %issuer.id, root = %root.made.id, until = %issuer.not_after, "activated this server's issuer");
         Ok(())
     }
 
@@ -307,8 +322,8 @@ impl OwnIssuerTask {
         issuer.node == self.node && issuer.phase == IssuerPhase::Live
     }
 
-    /// Deletes the keys of issuers that sign nothing more: decided on a linearizable read, because a server that has just
-    /// restarted may not have applied yet what makes a key a live one.
+    /// Deletes the keys of issuers that are no longer live. Confirms with a linearizable read, because a restarted
+    /// server may not have applied the entry that makes an issuer live yet.
     async fn delete_retired_keys(&self, state: &State) -> Result<(), StepError> {
         let is_live = |state: &State, id: &KeyId| state.issuer(id).is_some_and(|issuer| self.is_own(issuer));
         let held = self.keys.issuers()?;

@@ -1,4 +1,5 @@
-//! Publishes this server's JWT key at startup, and each later key ahead of its use, so that verifiers have a key before it signs.
+//! Publishes this server's JWT key at startup, and each later key ahead of its use, so that verifiers have a key before
+//! it is used for signing.
 
 use std::{
     sync::{
@@ -21,12 +22,14 @@ use crate::server::{
 /// The first delay after a failure. It doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Earlier failures are expected at startup, while the datacenter has no leader.
+/// The number of consecutive failures before a warning is logged. A few failures are expected at startup, while the
+/// datacenter has no leader.
 const FAILURES_BEFORE_WARNING: u32 = 5;
 
-/// Publishes JWT keys when they are due.
+/// The task that publishes JWT keys when they are due.
 ///
-/// A failure is logged but is not a problem in `status`: many datacenters never sign a JWT-SVID, and a request reports its own error.
+/// A failure is logged but not reported as a problem in `carrack status`. Many datacenters never sign a JWT-SVID, and a
+/// failed request returns its own error.
 pub struct JwtKeyTask {
     context: Arc<Context>,
     consecutive_failures: AtomicU32,

@@ -1,5 +1,5 @@
-//! The keys with which this server signs JWT-SVIDs. A private key never leaves the server, and signs once every datacenter publishes its
-//! public key. A request publishes a key only if the background task has not done so yet.
+//! This server's signing keys for JWT-SVIDs. A private key never leaves the server, and is used only after every
+//! datacenter has published its public key. A request publishes a key only if the background task has not done so yet.
 
 use std::{
     collections::BTreeMap,
@@ -23,12 +23,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::server::reconciler::StepError;
 
-/// How long the first request waits until every datacenter publishes the key.
+/// How long a request waits for every datacenter to publish this server's first key.
 const READY_WITHIN: Duration = Duration::from_secs(8);
-/// A key that signs for longer than this was made while the log's time was ahead: it is replaced now.
+/// The longest plausible signing period. A key with a longer one was created while cluster time was ahead, and is
+/// replaced immediately.
 const SIGNS_FOR_AT_MOST: Duration = KEY_SIGNS_FOR.saturating_add(Duration::from_secs(3600));
 
-/// This server's keys of JWT-SVIDs.
+/// This server's signing keys for JWT-SVIDs.
 pub struct JwtKeys {
     datacenter: Name,
     node: NodeId,
@@ -53,24 +54,25 @@ impl JwtKeys {
         Self { datacenter, node, kind, replica, keys, primary, publishing, signers }
     }
 
-    /// The kind of its next key.
+    /// Returns the key type that is used for new keys.
     pub const fn kind(&self) -> KeyKind {
         self.kind
     }
 
-    /// The signer whose key every datacenter publishes; waits a moment for the first one.
+    /// Returns a signer whose public key every datacenter has published. If there is none yet, waits a few seconds for
+    /// one.
     pub async fn signer(&self) -> Result<Arc<dyn Signer>, String> {
         let deadline = Instant::now() + READY_WITHIN;
         if let Some(signer) = self.current() {
             return Ok(signer);
         }
-        // Others that want the first one wait for the same.
+        // Concurrent requests wait for the same key instead of each publishing one.
         let turn = timeout_at(deadline, self.publishing.lock()).await;
         let _turn =
-            turn.map_err(|_| "this server's key of JWT-SVIDs is still being published: ask again".to_owned())?;
+            turn.map_err(|_| "this server's JWT signing key is still being published: try again".to_owned())?;
         if self.own(&self.replica.state().state).is_none() {
             let published = self.publish(deadline).await;
-            published.map_err(|error| format!("this server's key of JWT-SVIDs cannot be published: {error}"))?;
+            published.map_err(|error| format!("cannot publish this server's JWT signing key: {error}"))?;
         }
         loop {
             if let Some(signer) = self.current() {
@@ -87,13 +89,14 @@ impl JwtKeys {
         key.node == self.node && key.datacenter == self.datacenter
     }
 
-    /// A key of this server that signs, or will.
+    /// Returns a published key of this server that can sign now or once all datacenters confirm it.
     fn own<'a>(&self, state: &'a State) -> Option<&'a Arc<JwtKey>> {
         let now = self.replica.log_time();
         state.jwt_keys().find(|key| self.is_own(key) && is_in_time(key, now) && self.held(&key.public_key.id).is_some())
     }
 
-    /// The key that signs now: the older of two, so that the next one has been published for as long as can be.
+    /// Returns the signer to use now. If two keys are usable, picks the older one, so that verifiers have as long as
+    /// possible to fetch the newer one.
     fn current(&self) -> Option<Arc<dyn Signer>> {
         let (applied, now) = (self.replica.state(), self.replica.log_time());
         let own = applied.state.jwt_keys().filter(|key| self.is_own(key) && is_in_time(key, now) && key.signs(now));
@@ -101,7 +104,7 @@ impl JwtKeys {
         held.min_by_key(|(signs_until, _)| *signs_until).map(|(_, signer)| signer)
     }
 
-    /// The signer of a key that is here.
+    /// Returns the signer for `id`, if this server has the private key.
     fn held(&self, id: &KeyId) -> Option<Arc<dyn Signer>> {
         let mut signers = self.signers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(signer) = signers.get(id) {
@@ -109,7 +112,7 @@ impl JwtKeys {
         }
         let read = || Ok::<_, StepError>(self.keys.jwt_key(*id)?.map(|key| self.keys.signer(&key)).transpose()?);
         let signer = read().unwrap_or_else(|error| {
-            log::error!(key = %id, error = %carrack_raft::error_chain::chain_of(&*error), "a key of JWT-SVIDs cannot be read: another one takes its place");
+            log::error!(key = %id, error = %carrack_raft::error_chain::chain_of(&*error), "a JWT signing key cannot be read and will be replaced");
             None
         })?;
         signers.insert(*id, signer.clone());
@@ -134,7 +137,8 @@ impl JwtKeys {
         Ok(())
     }
 
-    /// Has a key published, and keeps it once this server knows that it is. Repeating it after a crash goes on with the same key.
+    /// Publishes a new key, and activates it once it appears in the local state. A retry after a crash continues with
+    /// the same key.
     async fn publish(&self, deadline: Instant) -> Result<(), StepError> {
         let key = self.keys.pending_jwt_key(self.kind)?;
         let signer = self.keys.signer(&key)?;
@@ -145,7 +149,7 @@ impl JwtKeys {
         match primary {
             Some(primary) => {
                 let publishing = self.primary.publish_jwt_key(&primary, public_key);
-                timeout_at(deadline, publishing).await.map_err(|_| "the primary has not answered in time")??;
+                timeout_at(deadline, publishing).await.map_err(|_| "the primary did not respond in time")??;
             }
             None => {
                 // Below feature level 3 the state machine does not check this.
@@ -159,16 +163,17 @@ impl JwtKeys {
             let state = self.replica.state().state.clone();
             if state.jwt_key(&id).is_some() {
                 self.keys.activate_jwt_key(id)?;
-                log::info!(key = %id, "this server's next key of JWT-SVIDs is published");
+                log::info!(key = %id, "published this server's next JWT signing key");
                 return self.delete_ended(&state);
             }
             if !self.changed(&state, deadline).await {
-                return Err("this server has not heard of it in time".into());
+                return Err("the key did not appear in this server's replicated state in time".into());
             }
         }
     }
 
-    /// Deletes those that are not published any more. What knows of the newest one knows of all before it.
+    /// Deletes the private keys that are no longer published. `state` must contain the newest key, which guarantees
+    /// that it is current for all earlier keys.
     fn delete_ended(&self, state: &State) -> Result<(), StepError> {
         for id in self.keys.jwt_keys()?.into_iter().filter(|id| state.jwt_key(id).is_none()) {
             self.keys.delete_jwt_key(id)?;
@@ -177,21 +182,21 @@ impl JwtKeys {
         Ok(())
     }
 
-    /// Waits for another state of the keys; whether there may be one.
+    /// Waits for the published keys to change. Returns `false` if the deadline passed or the wait failed.
     async fn changed(&self, state: &State, deadline: Instant) -> bool {
         let waited = self.replica.wait_for(WatchKey::JwtKeys, state.modified(&WatchKey::JwtKeys), deadline).await;
         waited.is_ok() && Instant::now() < deadline
     }
 
-    /// Why the key does not sign yet.
+    /// Returns a message that explains why the key cannot be used for signing yet.
     fn waits_for(&self, state: &State) -> String {
         let waiting = self.own(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
         match waiting.filter(|waiting| !waiting.is_empty()) {
             Some(waiting) => format!(
-                "this server's key of JWT-SVIDs signs once every datacenter publishes it; it waits for {}: see `carrack federation show`",
+                "this server's JWT signing key cannot be used until every datacenter has published it; still waiting for {}: see `carrack federation show`",
                 waiting.join(", ")
             ),
-            None => "this server's key of JWT-SVIDs is not ready yet: ask again".into(),
+            None => "this server's JWT signing key is not ready yet: try again".into(),
         }
     }
 }

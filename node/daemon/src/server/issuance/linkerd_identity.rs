@@ -1,4 +1,5 @@
-//! How this server is known to Linkerd's proxies: by a leaf with the name of the identity service that they look for.
+//! This server's identity towards Linkerd proxies: a leaf with the DNS name that the proxies expect for Linkerd's
+//! identity service.
 
 use std::sync::Arc;
 
@@ -11,10 +12,10 @@ use carrack_base::config::LinkerdSettings;
 use super::listener_leaf::OwnLeaf;
 use crate::server::{context::Context, reconciler::StepError};
 
-/// What the listener for Linkerd's proxies goes by.
+/// The settings and the certificate of the Linkerd identity listener.
 pub struct Linkerd {
     pub settings: LinkerdSettings,
-    /// What it shows.
+    /// The certificate that the listener presents.
     pub leaf: Arc<OwnLeaf>,
 }
 
@@ -24,14 +25,14 @@ impl Linkerd {
         Self { settings, leaf: Arc::new(leaf) }
     }
 
-    /// The name of the proxies of a service account.
+    /// Returns the Linkerd identity name of the proxies that run under a service account.
     pub fn name(&self, account: &str, namespace: &str, trust_domain: &str) -> Result<DnsName, DnsNameError> {
         DnsName::of_linkerd(account, namespace, &self.settings.namespace, trust_domain)
     }
 }
 
 fn identity(context: &Context) -> Result<Identity, StepError> {
-    let linkerd = context.linkerd.as_ref().ok_or("no listener for Linkerd's proxies is open")?;
+    let linkerd = context.linkerd.as_ref().ok_or("the Linkerd identity listener is not enabled")?;
     let (namespace, trust_domain) = (&linkerd.settings.namespace, context.identity.trust_domain.as_str());
     Ok(Identity::LinkerdDns(linkerd.name(LINKERD_SERVICE, namespace, trust_domain)?.into_linkerd()?))
 }

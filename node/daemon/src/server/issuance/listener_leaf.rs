@@ -1,4 +1,5 @@
-//! Leaves of the mesh that this server itself shows: on listeners whose clients know it by a name of the mesh, and not by the server CA.
+//! Mesh certificates that this server presents itself, on listeners whose clients verify a mesh identity instead of the
+//! server CA.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -27,22 +28,22 @@ use crate::server::{
     reconciler::{Runs, Step, StepError, Task},
 };
 
-/// How often it is looked whether this server has an issuer: it has none for its first moments.
+/// The interval for polling until this server has an issuer. It has none just after startup.
 const ISSUER_EVERY: Duration = Duration::from_secs(1);
 
-/// The leaf of one listener.
+/// The mesh certificate of one listener.
 pub struct OwnLeaf {
-    /// What the listener shows.
+    /// The TLS identity that the listener presents.
     pub shown: Arc<ServerIdentity>,
-    /// Which of this server's leaves it is.
+    /// The slot that distinguishes this leaf from the server's other leaves.
     slot: &'static str,
-    /// What is said of it in status.
+    /// The name of the renewal task in logs and in `carrack status`.
     about: &'static str,
     identity: fn(&Context) -> Result<Identity, StepError>,
     kept: Mutex<Option<Kept>>,
 }
 
-/// When the shown leaf is renewed.
+/// The issuer and the renewal time of the current leaf.
 #[derive(Clone, Copy)]
 struct Kept {
     issuer: KeyId,
@@ -54,7 +55,7 @@ impl OwnLeaf {
         Self { shown: Arc::default(), slot, about, identity, kept: Mutex::default() }
     }
 
-    /// One with the server's own name in the mesh.
+    /// Creates the bundle endpoint's leaf, which has this server's own SPIFFE ID.
     pub fn of_server() -> Self {
         Self::new("bundle", "certificate for other trust domains", |context| {
             let own = &context.identity;
@@ -64,7 +65,7 @@ impl OwnLeaf {
     }
 }
 
-/// Keeps the leaf of a listener fresh.
+/// The task that issues and renews a listener's leaf.
 pub struct OwnLeafTask {
     pub context: Arc<Context>,
     pub leaf: Arc<OwnLeaf>,
@@ -116,12 +117,12 @@ impl OwnLeafTask {
         let at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
         let kept = Kept { issuer: issuance.issuer, at };
         *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
-        log::info!(name = %identity, until = %issuance.not_after, "this server shows a leaf of the mesh");
+        log::info!(name = %identity, until = %issuance.not_after, "installed a new mesh certificate on a listener");
         Ok(Step::Acted)
     }
 }
 
-/// Whether leaves of this issuer go on being trusted: its root is the active one, and nobody has revoked it.
+/// Returns whether leaves from this issuer will stay trusted: its root is the active root, and it is not revoked.
 fn is_good(state: &State, issuer: &KeyId) -> bool {
     let root = state.issuer(issuer).and_then(|issuer| state.roots(Ca::Mesh).find(&issuer.root));
     root.is_some_and(|root| root.phase == RootPhase::Active) && state.revoked_issuers().find(issuer).is_none()

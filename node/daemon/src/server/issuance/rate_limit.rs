@@ -1,4 +1,5 @@
-//! `CSRMaxPerSecond`: each server admits its share of the datacenter's rate, before a CSR is looked at.
+//! Enforces `CSRMaxPerSecond`. Each server admits its share of the datacenter's rate, and applies the limit before it
+//! parses a CSR.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -7,17 +8,19 @@ use std::{
 
 use tokio::time::Instant;
 
-/// How long a server may save up its share: a short herd passes, a long one does not.
+/// The burst allowance, as a duration at the configured rate. It admits a short spike of requests, but not sustained
+/// overload.
 const BURST: Duration = Duration::from_secs(1);
 
-/// The time at which the next request would be on the line of the set rate (a virtual-scheduling leaky bucket, ITU-T I.371).
+/// A virtual-scheduling leaky bucket (GCRA, ITU-T I.371). It stores the theoretical arrival time of the next request.
 #[derive(Debug, Default)]
 pub struct Admission {
     next: Mutex<Option<Instant>>,
 }
 
 impl Admission {
-    /// Admits a request under a rate that `servers` share, or says when to come back. A rate of 0 admits all.
+    /// Admits one request under a rate that is split evenly among `servers`, or returns the time to wait before a
+    /// retry. A rate of 0 means no limit.
     pub fn take(&self, per_second: u32, servers: u32, now: Instant) -> Result<(), Duration> {
         if per_second == 0 {
             return Ok(());

@@ -1,7 +1,8 @@
-//! The issuing desk: from a CSR and a token to a leaf that the datacenter has committed. Nothing is released before its record.
+//! The issuance service, which turns a CSR and a token into a leaf certificate. A certificate is returned only after
+//! its record is committed to the Raft log.
 //!
-//! Admission comes first, then the CSR is verified and the leaf signed on the signing pool, then the record is proposed; many
-//! requests share one entry and one sync.
+//! A request first passes the rate limits. The signing pool then verifies the CSR and signs the leaf, and the service
+//! proposes the record. Many records are batched into one log entry and one fsync.
 
 mod dns_names;
 mod error;
@@ -57,88 +58,87 @@ pub use self::error::IssueError;
 use super::rate_limit::Admission;
 use crate::server::{cluster::clock_problems, reconciler::StepError};
 
-/// How long a leaf may take from its request to its record. Clients wait for longer.
+/// Timeout for committing the record of a leaf. Clients use a longer timeout.
 pub const ISSUE_WITHIN: Duration = Duration::from_secs(10);
-/// The most requests at the desk at once, when `CSRMaxConcurrent` is 0: what the log takes in a second on two cores, and a bound
-/// on the memory of a herd.
+/// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
+/// number of records that the log commits per second on two cores, and bounds memory use during a spike.
 pub const IN_FLIGHT_MAX: usize = 8192;
 
-/// How long a request waits for the next issuer after a rotation or renewal has replaced the one that signed.
+/// How long a request waits for the new issuer after a rotation or renewal has replaced the issuer that signed its
+/// leaf.
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The HTTP header and gRPC metadata with the machine-readable code of a refusal.
+/// The HTTP header and gRPC metadata key that carries the machine-readable error code.
 pub const ERROR_CODE: &str = "x-carrack-error-code";
 /// The code of [`IssueError::HaltUnknown`].
 pub const HALT_UNKNOWN: &str = "halt_unknown";
 /// The code of [`IssueError::NoRoom`].
 pub const NO_ROOM: &str = "no_room";
 
-/// The refusal of a token of all datacenters in a secondary that has had no contact with the primary for too long.
-pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than \
-     acl.token_staleness_max, and accepts only local tokens until it has";
+/// The error message for a global token in a secondary that has had no contact with the primary for too long.
+pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than acl.token_staleness_max, and accepts only local tokens until contact is restored";
 
-/// What entitles the requester to a leaf.
+/// The credential that authorizes a request for a leaf.
 #[derive(Clone, Debug)]
 pub enum Granted {
-    /// A token.
+    /// An ACL token.
     Token(Arc<Token>),
-    /// A token, and the identity that the request names beside its CSR.
+    /// An ACL token, and the identity that the request specifies separately from its CSR.
     TokenFor(Arc<Token>, Identity),
-    /// An agent requests its own certificate.
+    /// An agent that requests its own certificate.
     Agent(Name),
-    /// A proxy of another mesh, identified by Kubernetes.
+    /// An Istio or Linkerd proxy that a Kubernetes token review has authenticated.
     Reviewed(Arc<Review>, Identity),
-    /// This server, for its certificate as Linkerd's identity service.
+    /// This server, which requests a certificate for one of its own listeners.
     Server,
 }
 
 /// A request for a leaf.
 #[derive(Clone, Debug)]
 pub struct IssueRequest {
-    /// The PKCS#10 request, DER.
+    /// The DER-encoded PKCS#10 request.
     pub csr: Vec<u8>,
-    /// Who asks.
+    /// The credential that authorizes the request.
     pub granted: Granted,
-    /// Who will hold the leaf.
+    /// The party that will hold the leaf.
     pub keeper: Keeper,
-    /// Which of the holder's leaves of one identity it is; `None`: the only one of its key.
+    /// Distinguishes several leaves that one holder has for the same identity. If `None`, the slot is derived from the
+    /// public key.
     pub slot: Option<String>,
-    /// A shorter life than `LeafCertTTL`.
+    /// The requested TTL, which is capped at `LeafCertTTL`.
     pub ttl: Option<Duration>,
-    /// Which DNS names the leaf gets.
     pub dns_names: DnsNames,
 }
 
-/// Which DNS names of its service a leaf gets.
+/// Selects which of a service's registered DNS names are added to its leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DnsNames {
-    /// Those that the CSR asks for.
+    /// Only the names that the CSR requests.
     AsAsked,
-    /// All of them, if the CSR asks for none.
+    /// All registered names, unless the CSR requests specific ones.
     All,
 }
 
-/// A leaf that is not recorded yet, with its DNS names.
+/// A signed leaf whose record is not committed yet, with its DNS names.
 type SignedLeaf = (Issuance, BTreeSet<DnsName>, SignedCertificate);
 
-/// A recorded leaf.
+/// A leaf whose record is committed.
 #[derive(Clone, Debug)]
 pub struct Issued {
-    /// What was recorded.
+    /// The committed record.
     pub issuance: Issuance,
-    /// The leaf.
     pub certificate: Der,
-    /// The certificates after the leaf: its issuer, then a bridge while there is one.
+    /// The certificates to send after the leaf: its issuer, then the cross-signed certificate if there is one.
     pub chain: Vec<Der>,
-    /// Its place in the issuance log.
+    /// The sequence number of the record in the issuance log.
     pub sequence: u64,
-    /// The index of its entry.
+    /// The index of the Raft log entry that contains the record.
     pub index: u64,
-    /// The revision up to which changes of the service's DNS names are in it.
+    /// The state revision from which the leaf's DNS names were selected.
     pub named_at: Revision,
 }
 
-/// This server's issuer with its key, as it signs leaves.
+/// The issuer certificate and key that this server currently signs leaves with.
 pub struct ActiveIssuer {
     id: KeyId,
     leaf_issuer: LeafIssuer,
@@ -161,7 +161,7 @@ impl ActiveIssuer {
         Ok(Self { id: issuer.id, leaf_issuer, above, constraints: DnsConstraints::of_root(&root.made)? })
     }
 
-    /// The certificates to send after a leaf that expires at this time.
+    /// Returns the certificates to send after a leaf that expires at `not_after`.
     fn chain(&self, not_after: Timestamp) -> Vec<Der> {
         self.above.serve(self.leaf_issuer.certificate(), not_after)
     }
@@ -184,7 +184,7 @@ pub struct IssuingDesk {
 }
 
 impl IssuingDesk {
-    /// The desk of one server. It issues nothing before `work_with` gives it an issuer.
+    /// Creates the service. It issues nothing until the issuer renewal task activates an issuer.
     pub fn new(
         node: NodeId,
         replica: Replica,
@@ -210,23 +210,23 @@ impl IssuingDesk {
         }
     }
 
-    /// The issuer that signs now.
+    /// Returns the key id of the active issuer.
     pub fn issuer(&self) -> Option<KeyId> {
         self.active.load().as_ref().map(|active| active.id)
     }
 
-    /// Whether the desk signs with this issuer already, and sends these certificates above it.
+    /// Returns whether the service already signs with issuer `id` and serves `above` as the rest of the chain.
     pub(crate) fn works_with(&self, id: &KeyId, above: &Above) -> bool {
         self.active.load().as_ref().is_some_and(|active| active.id == *id && active.above == *above)
     }
 
-    /// Signs with this issuer from now on.
+    /// Makes `issuer` the active issuer, and wakes the requests that wait for one.
     pub(crate) fn work_with(&self, issuer: ActiveIssuer) {
         self.active.store(Some(Arc::new(issuer)));
         self.changed.notify_waiters();
     }
 
-    /// Signs nothing more.
+    /// Removes the active issuer, so that the service stops signing.
     pub(crate) fn withdraw(&self) {
         self.active.store(None);
     }
@@ -256,7 +256,8 @@ impl IssuingDesk {
             return Err(IssueError::CallerMistake(format!("the slot is longer than {SLOT_BYTES_MAX} bytes")));
         }
         match self.sign_and_record(&active, request.clone()).await {
-            // A rotation or renewal has replaced the issuer meanwhile: the client need not know.
+            // A rotation or renewal replaced the issuer during the request. Retry with the new issuer instead of
+            // returning an error.
             Err(IssueError::IssuerRefused(reason)) => match self.replaced(active.id).await {
                 Some(active) => self.sign_and_record(&active, request).await,
                 None => Err(IssueError::IssuerRefused(reason)),
@@ -268,7 +269,8 @@ impl IssuingDesk {
     async fn sign_and_record(&self, active: &Arc<ActiveIssuer>, request: IssueRequest) -> Result<Issued, IssueError> {
         let applied = self.replica.state();
         let (state, now) = (&applied.state, self.replica.log_time());
-        // By the same time as the record's deadline: no leaf is recorded later than the last contact with the primary allows.
+        // Check with the same `now` that the record's deadline is based on, so that no leaf is recorded later than the
+        // last contact with the primary allows.
         self.check_switch(state, now)?;
         if let Granted::Token(token) | Granted::TokenFor(token, _) = &request.granted
             && state.is_stale(token, now, self.token_staleness_max)
@@ -284,7 +286,8 @@ impl IssuingDesk {
         Ok(Issued { issuance, certificate: signed.der, chain, sequence, index, named_at })
     }
 
-    /// Refuses on a server that takes no part, while issuing is halted, and while the primary may have halted it but cannot be reached.
+    /// Fails if this server does not participate in the cluster, if issuing is halted, or if the primary may have
+    /// halted issuing and is unreachable.
     fn check_switch(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
         self.replica.refusal().map_or(Ok(()), |refusal| Err(IssueError::Unavailable(refusal)))?;
         let refusal = if state.is_halted() {
@@ -302,7 +305,7 @@ impl IssuingDesk {
         }
     }
 
-    /// Waits a moment for the issuer that replaces this one.
+    /// Waits briefly for an issuer other than `former` to become active.
     async fn replaced(&self, former: KeyId) -> Option<Arc<ActiveIssuer>> {
         let deadline = Instant::now() + REPLACED_WITHIN;
         loop {
@@ -334,7 +337,7 @@ impl IssuingDesk {
         let limit = if configured == 0 { IN_FLIGHT_MAX } else { configured.min(IN_FLIGHT_MAX) };
         let place = Place::take(&self.in_flight, limit);
         place.ok_or_else(|| IssueError::RateLimited {
-            reason: format!("{limit} requests are being worked on"),
+            reason: format!("{limit} requests are already in progress"),
             retry_after: Duration::from_secs(1),
         })
     }
@@ -381,39 +384,40 @@ impl IssuingDesk {
     }
 }
 
-/// Why a secondary issues nothing although issuing is not known to be halted; `None`: its last contact with the primary is recent enough.
+/// Returns the error message for a secondary that must stop issuing because it cannot know whether the primary has
+/// halted issuing. Returns `None` if its last contact with the primary is recent enough.
 pub fn halt_unknown(state: &State, now: Timestamp, staleness_max: Option<Duration>) -> Option<String> {
     let (primary, most) = (state.primary()?, staleness_max?);
     state.is_halt_unknown(now, staleness_max).then(|| {
         format!(
-            "this datacenter has had no contact with the primary `{primary}` for longer than ca.halt_staleness_max ({}), and an operator \
-             there may have halted issuing: it issues nothing until the primary answers again; `carrack federation show` gives the reason, \
-             and servers with a longer ca.halt_staleness_max, or `{UNLIMITED}`, issue without the primary",
+            "this datacenter has had no contact with the primary `{primary}` for longer than ca.halt_staleness_max ({}), and an operator may have halted issuing there; no certificates are issued until the primary is reachable again; `carrack federation show` shows the reason; to issue without the primary, raise ca.halt_staleness_max on the servers or set it to `{UNLIMITED}`",
             duration::format(most)
         )
     })
 }
 
-/// What a server without an issuer lacks, and what to do.
+/// Describes why a server has no issuer and what to do. The result completes the phrase "this server has ...".
 pub fn lacks_issuer(state: &State) -> String {
     let what = "no valid issuer under the active root";
     let has_ended = state.roots(Ca::Mesh).active().is_some_and(|root| root.made.not_after <= state.now());
     match (has_ended, state.primary()) {
-        (true, None) => format!("{what}, which has ended: `carrack ca rotate` replaces it"),
+        (true, None) => format!("{what}, which has expired: replace it with `carrack ca rotate`"),
         (true, Some(primary)) => {
-            format!("{what}, which has ended: `carrack ca rotate` in the primary `{primary}` replaces it")
+            format!("{what}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")
         }
-        (false, Some(primary)) => format!("{what}, and only the primary `{primary}` signs one"),
+        (false, Some(primary)) => format!("{what}, and only the primary `{primary}` can sign one"),
         (false, None) => what.into(),
     }
 }
 
-/// The slot of a request that names none: its key, so that only a leaf of the same key supersedes it. 64 bits tell one holder's keys apart.
+/// Derives the default slot from the public key, so that only a leaf with the same key supersedes the leaf. 64 bits are
+/// enough to distinguish one holder's keys.
 fn slot_of_key(public_key: &Digest) -> String {
     public_key.0[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Verifies the request and signs the leaf: everything that costs CPU, off the async threads.
+/// Verifies the request and signs the leaf. This is all of the CPU-intensive work, so it runs outside the async
+/// runtime's threads.
 fn sign_leaf(
     active: &ActiveIssuer,
     (state, node): (&State, NodeId),
@@ -449,10 +453,11 @@ fn sign_leaf(
     Ok((issuance, names, signed))
 }
 
-/// Refuses early, on this server's own state, what the log would refuse; the log decides again.
+/// Authorizes the request against the local state, to reject it early. The state machine checks again when it applies
+/// the record.
 fn check_grant(state: &State, node: NodeId, granted: &Granted, identity: &Identity) -> Result<Grant, IssueError> {
     let token = match granted {
-        // The log compares its name and its key.
+        // The state machine checks the agent's name and key.
         Granted::Agent(node) => return Ok(Grant::Agent(node.clone())),
         Granted::Server => return Ok(Grant::Server(node)),
         Granted::Reviewed(review, entitled) => {
@@ -471,13 +476,13 @@ fn check_grant(state: &State, node: NodeId, granted: &Granted, identity: &Identi
     };
     let authorizer = state.authorizer(token);
     let Identity::Spiffe(id) = identity else {
-        return Err(IssueError::denied("a token entitles to SPIFFE ids, not to DNS names"));
+        return Err(IssueError::denied("a token grants access to SPIFFE IDs, not to DNS names"));
     };
     let may_be = authorizer.may_be(&id.path).map(|()| Grant::Token(token.accessor));
     may_be.map_err(|lacks| IssueError::denied(lacks.of(token.accessor)))
 }
 
-/// The namespace of `identity`, if it does not exist. A deleted namespace exists until it is purged.
+/// Returns the namespace of `identity` if that namespace does not exist. A deleted namespace exists until it is purged.
 fn missing_namespace<'a>(state: &State, identity: &'a Identity) -> Option<&'a str> {
     let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = identity else { return None };
     Some(service.namespace()).filter(|name| !state.has_namespace(name) && state.namespace(name).is_none())
@@ -518,7 +523,7 @@ fn outcome_label(result: &Result<Issued, IssueError>) -> IssuanceOutcome {
     }
 }
 
-/// One of the places at the desk.
+/// A permit for one in-flight request. Dropping it releases the permit.
 struct Place<'a>(&'a AtomicUsize);
 
 impl<'a> Place<'a> {

@@ -22,17 +22,17 @@ use carrack_authority::{
 use super::reports::lock;
 use crate::{leader::rotate::ROTATE, server::context::Context};
 
-/// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two minutes.
+/// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
+/// minutes.
 const STALLED_AFTER: Duration = Duration::from_secs(300);
 
 /// A compromised or tainted root that is still in the trust bundle.
 #[derive(Clone, Debug)]
 pub struct RootAlert {
-    /// The root.
     pub id: KeyId,
     /// Whether this datacenter issues certificates under it.
     pub is_active: bool,
-    /// The problem, with the commands that resolve it.
+    /// A description of the problem, with the commands that resolve it.
     pub problem: String,
 }
 
@@ -40,9 +40,9 @@ fn primary(state: &State) -> Option<&Datacenter> {
     state.datacenter(state.primary()?).map(|primary| &**primary)
 }
 
-/// The compromised and tainted roots in this datacenter's trust bundle.
+/// Returns the compromised and tainted roots in this datacenter's trust bundle.
 pub fn compromised_roots(context: &Context, state: &State) -> Vec<RootAlert> {
-    // A compromised root never becomes safe again, so an outdated report still counts.
+    // A compromised root never becomes safe again, so even an outdated report is used.
     let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.log_time()));
     let bundle = state.roots(Ca::Mesh).bundle();
     let alerts = bundle.iter().filter_map(|root| {
@@ -92,7 +92,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
     })
 }
 
-/// The operator's next step towards replacing the active root.
+/// Returns the operator's next step towards replacing the active root.
 fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String {
     if state.primary().is_some() {
         return "Run `carrack ca status` in this datacenter to see why it has not switched to the new root".into();
@@ -105,13 +105,13 @@ fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String
             return format!("The rotation starts when the server is removed: run `carrack members remove {node}`");
         }
         Some((_, Response::Wait(compromise::Waits::Clocks))) => {
-            return "The rotation waits because cluster time has jumped: check it with `carrack clock status`".into();
+            return "The rotation is blocked because cluster time has jumped: check it with `carrack clock status`".into();
         }
         Some((_, Response::Wait(compromise::Waits::Room))) => {
             let bundle = state.roots(Ca::Mesh).bundle();
             if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
                 let id = oldest.made.id;
-                return format!("Make room for a new root with `carrack ca revoke --root {id} --force`");
+                return format!("The trust bundle is full: make room for a new root with `carrack ca revoke --root {id} --force`");
             }
         }
         _ => {}
@@ -128,7 +128,8 @@ fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String
     }
 }
 
-/// Plans the rotation's next step, and notes whether it waits on purpose. Time spent in such a wait does not count towards a stall.
+/// Plans the rotation's next step. Also returns the last time at which the rotation was waiting intentionally, because
+/// such time does not count towards a stall.
 pub(crate) fn observe_rotation(context: &Context, state: &State) -> (Next, Timestamp) {
     let now = context.replica.log_time();
     let absent: BTreeSet<NodeId> = context.silence.lasting(now).into_iter().map(|(node, _)| node).collect();
@@ -144,7 +145,7 @@ fn is_held(waits: &[Waits]) -> bool {
     waits.iter().any(|waits| matches!(waits, Waits::Paused | Waits::Partners { .. }))
 }
 
-/// The problem to report if the root rotation is stalled.
+/// Returns the problem to report if the root rotation is stalled.
 pub fn stalled_rotation(context: &Context, state: &State) -> Option<String> {
     let now = context.replica.log_time();
     if let Some(primary) = primary(state) {
@@ -156,7 +157,7 @@ pub fn stalled_rotation(context: &Context, state: &State) -> Option<String> {
         _ => context.troubles.of(ROTATE),
     };
     let Some(rotation) = state.rotation() else {
-        return error.map(|error| format!("the root rotation is stalled before its start: {error}"));
+        return error.map(|error| format!("the root rotation is stalled and has not started: {error}"));
     };
     let (next, held_at) = observe_rotation(context, state);
     let published_at = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)).map(|root| root.phase_since);
@@ -187,7 +188,7 @@ fn stall_reason(
     let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let causes = waits.iter().filter_map(|waits| match waits {
         Waits::Here(LacksHere::Agents { servers, .. }) => {
-            Some(format!("; agents of {} do not have the new root", list(servers)))
+            Some(format!("; the agents connected to {} do not have the new root", list(servers)))
         }
         Waits::Here(LacksHere::Issuers { servers }) => {
             Some(format!("; there is no issuer under the new root on {}", list(servers)))

@@ -1,4 +1,5 @@
-//! Keeps the metrics of the log and of certificates' ends current, and raises the alarms before those ends.
+//! Periodically updates the Raft, federation and certificate expiry metrics, and logs warnings before certificates
+//! expire.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,13 +23,13 @@ use tokio::{sync::watch, time::Instant};
 use super::alerts;
 use crate::server::{cluster::clock_problems, context::Context};
 
-/// How often metrics that nobody changes as a side effect are refreshed: twice in a usual scrape interval.
+/// The refresh interval of metrics that are not updated by events. It is half of a typical scrape interval.
 const REFRESH: Duration = Duration::from_secs(5);
 
-/// How often every agent's certificate is looked at: there may be a hundred thousand.
+/// The interval between scans of all agent certificates. It is long because there may be 100,000 agents.
 const LOOK_AT_AGENTS: Duration = Duration::from_secs(60);
 
-/// Refreshes until `stopped` turns true.
+/// Refreshes the metrics until `stopped` becomes `true`.
 pub async fn observe(context: Arc<Context>, mut stopped: watch::Receiver<bool>) {
     let mut alarms = ExpiryAlarms::default();
     let mut look_at_agents = Instant::now();
@@ -42,7 +43,7 @@ pub async fn observe(context: Arc<Context>, mut stopped: watch::Receiver<bool>) 
         alerts::observe_rotation(&context, &context.replica.state().state);
         let watched = watched_certificates(&context.replica.state().state);
         for (certificate, alarm) in alarms.observe(&watched, context.replica.log_time()) {
-            log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::error_text::variant_words(&alarm), "a certificate nears its end");
+            log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::error_text::variant_words(&alarm), "a certificate expires soon");
         }
         context.metrics.watch_certificates(watched);
         if Instant::now() >= look_at_agents {
@@ -75,7 +76,7 @@ fn reading(status: &Status) -> RaftReading {
     }
 }
 
-/// How the primary is followed; nothing in the primary itself.
+/// Returns the metrics of replication from the primary. They are empty in the primary itself.
 fn federation(context: &Context) -> FederationReading {
     let applied = context.replica.state();
     if applied.state.primary().is_none() {
@@ -98,12 +99,12 @@ fn federation(context: &Context) -> FederationReading {
     }
 }
 
-/// Every CA certificate of the datacenter that signs or is trusted, and the servers' own. A retired issuer signs nothing more: its end
-/// concerns nobody.
+/// Returns the certificates whose expiry is monitored: the roots and issuers that are in use, and the server
+/// certificates. Retired issuers no longer sign, so their expiry does not matter.
 pub fn watched_certificates(state: &State) -> Vec<WatchedCertificate> {
     let mut watched = Vec::new();
     for (ca, kind) in [(Ca::Mesh, CertificateKind::Root), (Ca::Server, CertificateKind::ServerRoot)] {
-        // A retired one ends by itself, when nothing depends on it any more.
+        // A retired root is pruned automatically once nothing depends on it.
         let roots = state.roots(ca).bundle();
         let in_use = roots.iter().filter(|root| root.phase != RootPhase::Retired);
         watched.extend(in_use.map(|root| WatchedCertificate {

@@ -33,20 +33,20 @@ use crate::{
 
 /// A datacenter's report is current for this long, which covers a leader election and several lost exchanges.
 const CURRENT_FOR: Duration = Duration::from_secs(60);
-/// The longest problem text that is kept.
+/// The maximum length of a reported problem. Longer ones are truncated.
 const TEXT_CHARACTERS_MAX: usize = 2048;
 
 /// The reports that one server has received.
 #[derive(Default)]
 pub struct Reports {
     own_settings: OnceLock<SettingValues>,
-    /// The servers of this datacenter that responded to the last poll.
+    /// The channel to, and the report of, each server of this datacenter that responded to the last poll.
     peers: Mutex<BTreeMap<NodeId, (Channel, ReportResponse)>>,
     /// The reports that other datacenters sent to this server.
     datacenters: Mutex<BTreeMap<Name, DatacenterReport>>,
-    /// Why the primary refuses this datacenter, while it does.
+    /// The problem to report while the primary rejects this datacenter as unknown.
     removal: Mutex<Option<String>>,
-    /// When the rotation was last seen paused or waiting for partners.
+    /// The last time at which the rotation was paused or waiting for federated trust domains.
     pub(crate) rotation_held_at: Mutex<Timestamp>,
 }
 
@@ -68,14 +68,16 @@ impl Reports {
         datacenters.retain(|name, _| state.datacenter(name).is_some());
     }
 
-    /// The newest report of `datacenter` that any server of this datacenter has received, however old it is.
+    /// Returns the newest report from `datacenter` that any server of this datacenter has received, regardless of its
+    /// age.
     pub fn latest(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
         let own = lock(&self.datacenters).get(&datacenter.name).cloned();
         let peers = lock(&self.peers);
         let relayed = peers.values().flat_map(|(_, response)| &response.datacenters);
         let is_usable = |report: &&DatacenterReport| {
             let received_at = Timestamp(report.received_at_ms);
-            // An earlier report is from a removed datacenter of the same name. A future one predates `carrack clock set-back`.
+            // A report from before the join belongs to a removed datacenter with the same name. A report dated in the
+            // future was received before `carrack clock set-back`.
             report.datacenter == datacenter.name.as_str()
                 && (datacenter.is_primary || received_at >= datacenter.joined_at)
                 && received_at.since(now) < CURRENT_FOR
@@ -83,23 +85,24 @@ impl Reports {
         relayed.chain(&own).filter(is_usable).max_by_key(|report| report.received_at_ms).cloned()
     }
 
-    /// The newest report of `datacenter`, unless it is outdated.
+    /// Returns the newest report from `datacenter`, unless it is outdated.
     pub fn current(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
         self.latest(datacenter, now).filter(|report| now.since(Timestamp(report.received_at_ms)) < CURRENT_FOR)
     }
 
-    /// The rotation error that another server of this datacenter reported.
+    /// Returns the rotation error that another server of this datacenter reported.
     pub(crate) fn rotation_error_of(&self, node: NodeId) -> Option<String> {
         lock(&self.peers).get(&node)?.1.rotation_error.clone()
     }
 
-    /// In a secondary: the problem to report while the primary refuses this datacenter as unknown.
+    /// Returns the problem to report while the primary rejects this secondary as unknown.
     pub fn removal(&self) -> Option<String> {
         lock(&self.removal).clone()
     }
 }
 
-/// Every server of this datacenter, with its settings of `scope`. A server that has not responded has none.
+/// Returns every server of this datacenter with its settings in `scope`. The settings are empty for a server that has
+/// not responded.
 fn local_servers(context: &Context, state: &State, scope: Scope) -> Vec<ServerSettings> {
     let reports = context.reports();
     let peers = lock(&reports.peers);
@@ -115,12 +118,12 @@ fn local_servers(context: &Context, state: &State, scope: Scope) -> Vec<ServerSe
     servers.collect()
 }
 
-/// Whether `key` identifies `member`, which may then read [`server_report`].
+/// Returns whether `key` identifies `member`, which may then read [`server_report`].
 pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
     recorded_keys(member).contains(&key)
 }
 
-/// This server's report for the other servers of its datacenter.
+/// Returns this server's report for the other servers of its datacenter.
 pub fn server_report(context: &Context) -> ReportResponse {
     let reports = context.reports();
     ReportResponse {
@@ -130,7 +133,7 @@ pub fn server_report(context: &Context) -> ReportResponse {
     }
 }
 
-/// This datacenter's report for another datacenter.
+/// Returns this datacenter's report for another datacenter.
 pub fn datacenter_report(context: &Context, state: &State) -> DatacenterReport {
     let revision = |table| {
         let cursor = state.progress(table).cursor;

@@ -1,4 +1,5 @@
-//! A CA provider outside of the servers, among the keys of the CA configuration: read, tried, and recorded before the root moves to it.
+//! Parses the settings of an external CA provider from the CA configuration, tests them, and prepares the provider's
+//! record before the root moves to that provider.
 
 use std::collections::BTreeMap;
 
@@ -23,18 +24,19 @@ use serde_json::{Map, Value, json};
 use super::{AWS, HSM, PROVIDERS, VAULT};
 use crate::http::{error::HttpError, request::context::Call};
 
-/// What the provider that is asked for means for the root.
+/// The effect of the requested provider on the root.
 #[derive(Default)]
 pub(crate) struct Chosen {
-    /// What is to be recorded first, and the record that it replaces.
+    /// The provider record to commit first, with the revision of the record that it replaces.
     pub(super) record: Option<(Revision, Box<OutsideProvider>)>,
-    /// The provider that the root moves to; `None`: it stays where it is.
+    /// The provider that the root moves to. `None` if the root stays with its current provider.
     pub(super) moves_to: Option<String>,
-    /// What the next root is, in words.
+    /// A human-readable description of the next root.
     pub(super) next_root: Option<String>,
 }
 
-/// The provider outside of the servers that holds the active root, or the one to which a rotation leads; `None`: the servers hold it.
+/// Returns the external provider that holds the root that a rotation is moving to, or else the active root. Returns
+/// `None` for the built-in provider.
 pub(super) fn configured(state: &State) -> Option<&OutsideProvider> {
     let to_make =
         state.rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
@@ -42,7 +44,8 @@ pub(super) fn configured(state: &State) -> Option<&OutsideProvider> {
     state.outside_provider(provider).map(|provider| &**provider)
 }
 
-/// The root to which a rotation leads, or the active one; `None`: it is yet to be made.
+/// Returns the root that a rotation is moving to, or else the active root. Returns `None` if the rotation has not
+/// generated its root yet.
 fn configured_root(state: &State) -> Option<&Root> {
     let roots = state.roots(Ca::Mesh);
     let next = match state.rotation() {
@@ -54,12 +57,12 @@ fn configured_root(state: &State) -> Option<&Root> {
 }
 
 impl Chosen {
-    /// The servers hold the root themselves.
+    /// Selects the built-in provider, with which the servers hold the root key.
     pub(super) fn builtin(state: &State) -> Self {
         Self { moves_to: configured(state).map(|_| BUILTIN.to_owned()), ..Self::default() }
     }
 
-    /// A provider with these settings, which is asked whether it can be used.
+    /// Selects an external provider with these settings, and checks that it is usable.
     pub(super) async fn outside(
         call: &Call,
         state: &State,
@@ -74,7 +77,7 @@ impl Chosen {
             return Ok(Self::default());
         }
         let provider = call.edge.context.providers.with_settings(settings.kind(), &settings);
-        // A policy stands last in an error, to be copied.
+        // Put the provider's error last, because it may end with a policy for the operator to copy.
         let refused =
             |error: ProviderError| HttpError::BadRequest(format!("nothing was changed: {}", chain_of(&error)));
         let root = configured_root(state).filter(|_| stays);
@@ -90,7 +93,8 @@ impl Chosen {
         Ok(Self { record: recorded.new, moves_to, next_root })
     }
 
-    /// The record of the active root's provider, if that has moved to a place that nobody has recorded: its key is there.
+    /// Returns the record of the active root's provider if that provider has moved: the settings name an unrecorded
+    /// location, and the root's key is found there.
     async fn moved<'a>(call: &Call, state: &'a State, settings: &Settings) -> Option<&'a OutsideProvider> {
         let active = state.roots(Ca::Mesh).active()?;
         let record = state.outside_provider(&active.made.provider).filter(|record| record.kind == settings.kind())?;
@@ -98,11 +102,12 @@ impl Chosen {
             return None;
         }
         let there = call.edge.context.providers.with_settings(settings.kind(), settings);
-        // What does not answer here is asked again, and says why.
+        // Ignore errors here. The caller contacts the provider again, and reports the error then.
         there.holds(active).await.is_ok_and(|holds| holds).then_some(&**record)
     }
 
-    /// The record of settings, and the settings with the secrets that were left out: one that is there, if it is the same place.
+    /// Returns the provider record for `settings`, and the settings with omitted secrets restored. Reuses an existing
+    /// record for the same location.
     pub(crate) fn recorded(
         call: &Call,
         state: &State,
@@ -112,7 +117,7 @@ impl Chosen {
         Self::record(call, at_place(state, settings), request, settings)
     }
 
-    /// `found`: the record that the settings replace.
+    /// Like [`Self::recorded`], but `found` is the record that the settings replace.
     fn record(
         call: &Call,
         found: Option<&OutsideProvider>,
@@ -136,21 +141,20 @@ impl Chosen {
     }
 }
 
-/// The record of a provider at the place of these settings.
+/// Returns the record of the provider at the same location as `settings`.
 fn at_place<'a>(state: &'a State, settings: &Settings) -> Option<&'a OutsideProvider> {
     let mut records = state.outside_providers().map(|record| &**record);
     records.find(|it| it.kind == settings.kind() && it.place == settings.place())
 }
 
-/// The record of a provider.
+/// The id of a provider record, and the write that stores the record.
 pub(crate) struct Recorded {
-    /// The provider's id.
     pub(crate) id: String,
-    /// What is to be written, and what it replaces; `None`: it is recorded so.
+    /// The record to commit, with the revision that it replaces. `None` if the stored record is up to date.
     pub(crate) new: Option<(Revision, Box<OutsideProvider>)>,
 }
 
-/// The settings of a provider outside of the servers; `None`: the servers hold the root.
+/// Parses the settings of an external provider. Returns `None` for the built-in provider.
 pub(crate) fn read_settings(provider: &str, keys: &mut Fields) -> Result<Option<Settings>, HttpError> {
     match provider {
         VAULT => read_vault(keys).map(Some),
@@ -164,15 +168,14 @@ fn check_provider(provider: &str) -> Result<(), HttpError> {
     match provider {
         provider if PROVIDERS.contains(&provider) => Ok(()),
         "external" => Err(HttpError::NotImplemented(
-            "this CA provider is not offered here; nothing was changed. A root of another CA is brought with PrivateKey and RootCert, or \
-             certified with `carrack ca csr`"
+            "this CA provider is not supported; nothing was changed. To use a root from another CA, import it with PrivateKey and RootCert, or have that CA sign a request from `carrack ca csr`"
                 .into(),
         )),
-        _ => Err(HttpError::BadRequest(format!("unknown CA provider; known are {}", PROVIDERS.join(", ")))),
+        _ => Err(HttpError::BadRequest(format!("unknown CA provider; known providers: {}", PROVIDERS.join(", ")))),
     }
 }
 
-/// The settings of AWS Private CA, by Consul's names.
+/// Parses the settings of AWS Private CA, which use Consul's field names.
 fn read_aws(keys: &mut Fields) -> Result<Settings, HttpError> {
     Ok(Settings::Aws(AwsSettings {
         existing_arn: keys.some_text("ExistingARN")?,
@@ -182,7 +185,7 @@ fn read_aws(keys: &mut Fields) -> Result<Settings, HttpError> {
     }))
 }
 
-/// The settings of an HSM.
+/// Parses the settings of an HSM.
 fn read_hsm(keys: &mut Fields) -> Result<Settings, HttpError> {
     let (text, file, variable) = (keys.some_text("Pin")?, keys.some_text("PinFile")?, keys.some_text("PinVariable")?);
     let pin = match (text, file, variable) {
@@ -190,14 +193,14 @@ fn read_hsm(keys: &mut Fields) -> Result<Settings, HttpError> {
         (Some(pin), None, None) => Pin::Text(pin.trim_end_matches(['\r', '\n']).to_owned().into()),
         (None, Some(path), None) => Pin::File(path),
         (None, None, Some(name)) => Pin::Variable(name),
-        _ => return Err(HttpError::BadRequest("of Pin, PinFile and PinVariable one can be given, and no more".into())),
+        _ => return Err(HttpError::BadRequest("only one of Pin, PinFile and PinVariable may be set".into())),
     };
     let module = keys.some_text("Module")?.unwrap_or_default();
     let (token, key) = (keys.some_text("TokenLabel")?.unwrap_or_default(), keys.some_text("KeyLabel")?);
     Ok(Settings::Hsm(HsmSettings { module, token, pin, key }))
 }
 
-/// The settings of a Vault among the keys of the configuration, by Consul's names.
+/// Parses the settings of Vault, which use Consul's field names.
 fn read_vault(keys: &mut Fields) -> Result<Settings, HttpError> {
     let address = keys.some_text("Address")?.unwrap_or_default();
     let (token, token_file) = (keys.some_text("Token")?, keys.some_text("TokenFile")?);
@@ -208,13 +211,13 @@ fn read_vault(keys: &mut Fields) -> Result<Settings, HttpError> {
         (None, None, Some(method)) => read_method(method)?,
         _ => {
             return Err(HttpError::BadRequest(
-                "of Token, TokenFile and AuthMethod one can be given, and no more".into(),
+                "only one of Token, TokenFile and AuthMethod may be set".into(),
             ));
         }
     };
     if keys.flag("TLSSkipVerify")?.unwrap_or_default() {
         let text =
-            "TLSSkipVerify is not taken: anybody could pose as the Vault and take the token; give its CA in CAFile";
+            "TLSSkipVerify is not supported, because an attacker could impersonate Vault and steal the token; set CAFile to Vault's CA certificate";
         return Err(HttpError::BadRequest(text.into()));
     }
     let path = |path: Option<String>| path.unwrap_or_default().trim_matches('/').to_owned();
@@ -230,12 +233,12 @@ fn read_vault(keys: &mut Fields) -> Result<Settings, HttpError> {
         key_file: keys.some_text("KeyFile")?,
         tls_server_name: keys.some_text("TLSServerName")?,
     };
-    // Consul lets Vault sign leaves in a second mount; here the servers' own issuers do.
+    // Consul has Vault sign leaves in a second mount. In carrack, the servers' own issuers sign them.
     let is_without_use =
         keys.some_text("IntermediatePKIPath")?.is_some() | keys.some_text("IntermediatePKINamespace")?.is_some();
     if is_without_use {
         log::info!(
-            "IntermediatePKIPath has no use here: the servers' own issuers sign leaves, and Vault signs the issuers"
+            "IntermediatePKIPath is ignored: the servers' own issuers sign leaves, and Vault signs the issuers"
         );
     }
     Ok(Settings::Vault(settings))
@@ -256,7 +259,7 @@ fn read_method(method: Value) -> Result<Login, HttpError> {
         Value::String(text) => Ok((name, text.into())),
         Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string().into())),
         _ => Err(HttpError::BadBody(
-            "each field of `Params` of AuthMethod must be a text, a number, or true or false".into(),
+            "each field of `Params` of AuthMethod must be a string, a number, or true or false".into(),
         )),
     };
     let parameters = parameters.into_iter().map(text).collect::<Result<BTreeMap<_, _>, _>>()?;
@@ -264,11 +267,11 @@ fn read_method(method: Value) -> Result<Login, HttpError> {
     Ok(Login::Method { kind, mount, parameters })
 }
 
-/// The parameters of an auth method that are no secrets.
+/// The auth method parameters that are not secret.
 const SHOWN_PARAMETERS: [&str; 7] =
     ["role", "role_id", "username", "token_path", "path", "role_id_file_path", "secret_id_file_path"];
 
-/// The settings for whoever reads the configuration, without secrets.
+/// Returns the settings without secrets, for responses.
 pub(super) fn shown(settings: &Settings) -> Map<String, Value> {
     let vault = match settings {
         Settings::Vault(vault) => vault,
@@ -321,7 +324,7 @@ fn shown_hsm(settings: &HsmSettings) -> Map<String, Value> {
     shown.map(|(name, value)| (name.to_owned(), value.clone().into())).collect()
 }
 
-/// The keys of a configuration as they were written, but for those that are secrets.
+/// Returns the configuration as it was written, in JSON, with the secret fields removed.
 pub(super) fn without_secrets(config: &Value) -> String {
     let is = |name: &str, key: &str| name.replace('_', "").eq_ignore_ascii_case(key);
     let mut keys = config.as_object().cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a PUT of the CA configuration asks for.
+//! Parses the body of a PUT of the CA configuration.
 
 use std::{fmt, time::Duration};
 
@@ -15,21 +15,21 @@ use super::{
 };
 use crate::http::error::HttpError;
 
-/// What is asked for.
+/// A requested change of the CA configuration.
 pub(super) struct Wanted {
-    /// Everything but the kind of key, absent keys at their defaults.
+    /// All settings except the key type. Absent fields have their defaults.
     pub(super) config: CaConfig,
     key_type: Option<String>,
     key_bits: Option<u32>,
-    /// Where the root is to be; `None`: the servers hold it.
+    /// The settings of the external provider that should hold the root. `None` selects the built-in provider.
     pub(super) outside: Option<Settings>,
-    /// `PrivateKey` and `RootCert`, if either is there.
+    /// `PrivateKey` and `RootCert`, if either is present.
     pub(super) supplied: Option<(Zeroizing<String>, String)>,
-    /// `RotationPeriod`: absent, it stays; zero is none.
+    /// `RotationPeriod`. `None` (absent) keeps the current period, and `Some(None)` (zero) disables automatic rotation.
     pub(super) rotation_period: Option<Option<Duration>>,
     /// `ForceWithoutCrossSigning`
     pub(super) without_cross_signing: bool,
-    /// The configuration that is to be replaced, and no other; `None`: whichever is there.
+    /// The expected `ModifyIndex` for a compare-and-set. `None` writes unconditionally.
     pub(super) modify_index: Option<u64>,
     /// `Config` as it was written, without secrets.
     pub(super) keys: String,
@@ -42,12 +42,12 @@ impl fmt::Debug for Wanted {
     }
 }
 
-/// The kind of the root's key, beside the present one.
+/// The requested type of the root key, compared with the current type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Key {
-    /// As it is.
+    /// The type is unchanged.
     Same(KeyKind),
-    /// Another one.
+    /// The type differs from the current one.
     Other(KeyKind),
 }
 
@@ -63,14 +63,14 @@ impl Key {
     }
 }
 
-/// A request with a root's key, or with what opens another CA, goes to no other datacenter: its servers would see that. What goes is what was
-/// read, and nothing that stands in the text beside that.
+/// Returns the body to forward to another datacenter. Rejects a request with a root key or provider credentials,
+/// because the servers there would see them. The body is serialized again, so that only the checked content is
+/// forwarded.
 pub(crate) fn passed_on(body: &[u8]) -> Result<Bytes, HttpError> {
     let wanted = Wanted::read(body)?;
     if wanted.outside.is_some() {
         return Err(HttpError::BadRequest(
-            "the settings of a CA provider are not passed on to another datacenter, whose servers would see its secrets; send them to a \
-             server of the primary"
+            "the settings of a CA provider are not forwarded to another datacenter, whose servers would see the secrets in them; send the request to a server of the primary"
                 .into(),
         ));
     }
@@ -79,7 +79,7 @@ pub(crate) fn passed_on(body: &[u8]) -> Result<Bytes, HttpError> {
         return read.map(Bytes::from).map_err(|error| HttpError::Internal(error.to_string()));
     }
     Err(HttpError::BadRequest(
-        "a request with PrivateKey is not passed on to another datacenter, whose servers would see it; send it to a server of the primary"
+        "a request with PrivateKey is not forwarded to another datacenter, whose servers would see the key; send it to a server of the primary"
             .into(),
     ))
 }
@@ -95,7 +95,7 @@ impl Wanted {
         let modify_index = fields.index("ModifyIndex")?;
         fields.finish()?;
         let provider = provider.map(|provider| provider.to_lowercase());
-        let missing = || HttpError::BadRequest(format!("Provider is missing; it is `{PROVIDER}`"));
+        let missing = || HttpError::BadRequest(format!("Provider is missing; the built-in provider is `{PROVIDER}`"));
         let provider = provider.ok_or_else(missing)?;
         if state.is_some_and(|state| state.as_object().is_none_or(|state| !state.is_empty())) {
             let text = "Provider State is read-only. It must be omitted or identical to the current value";
@@ -106,10 +106,10 @@ impl Wanted {
         let outside = read_settings(&provider, &mut keys)?;
         let keys = Self::read_keys(keys)?;
         if outside.is_some() && keys.supplied.is_some() {
-            let text = "PrivateKey and RootCert are a root that the servers hold (Provider `consul`); leave them out, or set Provider to `consul`";
+            let text = "PrivateKey and RootCert apply only to a root that the servers hold (Provider `consul`); omit them, or set Provider to `consul`";
             return Err(HttpError::BadRequest(text.into()));
         }
-        // Consul's clients have the flag in either place.
+        // Consul clients send this flag either at the top level or in `Config`.
         let without_cross_signing = without_cross_signing || keys.without_cross_signing;
         Ok(Self { modify_index, without_cross_signing, keys: text, outside, ..keys })
     }
@@ -129,7 +129,7 @@ impl Wanted {
         let root_cert = keys.some_text("RootCert")?;
         let rotation_period = keys.span_or_zero("RotationPeriod")?;
         let without_cross_signing = keys.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
-        // Consul's files may switch its checks of lives off; here they hold always.
+        // In Consul, this field disables the TTL checks. carrack accepts the field, but always checks.
         keys.flag("SkipValidate")?;
         keys.finish()?;
         let is_supplied = private_key.is_some() || root_cert.is_some();
@@ -146,16 +146,16 @@ impl Wanted {
         })
     }
 
-    /// The configuration that is wanted, with this kind of key.
+    /// Returns the requested configuration with the given key type.
     pub(super) fn config_with(&self, key_kind: KeyKind) -> CaConfig {
         CaConfig { key_kind, ..self.config }
     }
 
-    /// The kind of key that is wanted instead of the present one.
+    /// Returns the requested key type, compared with the `present` one.
     pub(super) fn key(&self, present: KeyKind) -> Result<Key, HttpError> {
         let key_type = self.key_type.as_deref().unwrap_or(present.consul_type());
         let bits = self.key_bits.unwrap_or_else(|| match &self.key_type {
-            // A type alone means its usual size, as with Consul.
+            // As in Consul, a new key type without a size gets that type's default size.
             Some(key_type) if key_type != present.consul_type() => default_bits(key_type),
             _ => present.consul_bits(),
         });
@@ -163,13 +163,13 @@ impl Wanted {
         Ok(Key::new(present, kind))
     }
 
-    /// The kind of a supplied key. What was read before and is written back beside it says nothing against it.
+    /// Returns the type of a supplied key. `PrivateKeyType` and `PrivateKeyBits` may also name the present type,
+    /// because clients write back what they have read.
     pub(super) fn key_beside(&self, present: KeyKind, supplied: KeyKind) -> Result<Key, HttpError> {
         let said = self.key(present)?.kind();
         if said != present && said != supplied {
             return Err(HttpError::BadRequest(format!(
-                "PrivateKeyType and PrivateKeyBits say {said}, and PrivateKey is a key of the kind {supplied}: leave them out, or give \
-                 those of the key"
+                "PrivateKeyType and PrivateKeyBits specify {said}, but PrivateKey is of type {supplied}: omit them, or set them to match the key"
             )));
         }
         Ok(Key::new(present, supplied))

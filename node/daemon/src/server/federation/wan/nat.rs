@@ -3,7 +3,8 @@
 use carrack_authority::federation::WAN_ADDRESSES_MAX;
 use carrack_base::config::HostPort;
 
-/// Joins address lists in order, without duplicates, up to the number that the state accepts.
+/// Concatenates address lists in order and removes duplicates. Keeps at most as many addresses as the state machine
+/// accepts.
 pub(crate) fn merge<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     let mut merged = Vec::new();
     for address in addresses {
@@ -23,10 +24,11 @@ pub(crate) fn with_hosts_of(hosts: &[String], ports: &[String]) -> Vec<String> {
     merge(&pairs.map(|address| address.to_string()).collect::<Vec<_>>())
 }
 
-/// Keeps the `recorded` addresses if the primary was `reached` at an address that it does not advertise. Otherwise its list replaces them.
+/// Adds the `recorded` external addresses to `advertised` if the primary was `reached` at an address that it does not
+/// advertise. Otherwise the advertised list replaces the recorded one.
 pub(super) fn keep_external_addresses(advertised: &mut Vec<String>, reached: &String, recorded: &[String]) {
     if !advertised.contains(reached) {
-        // Half of the list stays available for the advertised addresses, which a moved primary needs.
+        // Reserve half of the list for the advertised addresses, which are needed if the primary moves.
         let external = merge(std::iter::once(reached).chain(recorded.iter().filter(|it| !advertised.contains(it))));
         let room = WAN_ADDRESSES_MAX.saturating_sub(advertised.len()).max(WAN_ADDRESSES_MAX / 2);
         *advertised = merge(external.iter().take(room).chain(&*advertised));

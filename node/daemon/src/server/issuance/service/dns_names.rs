@@ -1,4 +1,5 @@
-//! Selects the DNS names of a leaf. The state machine checks their owner again, but cannot check name constraints.
+//! Selects the DNS names of a leaf. The state machine checks again that the service owns them, but cannot check name
+//! constraints.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use carrack_base::log;
 
 use super::{DnsNames, IssueError};
 
-/// The DNS names to add to the leaf for `csr`, under a root with these `constraints`.
+/// Returns the DNS names to add to the leaf for `csr`, under a root with these `constraints`.
 pub(super) fn select(
     state: &State,
     constraints: &DnsConstraints,
@@ -42,7 +43,8 @@ pub(super) fn select(
     for name in record.iter().flat_map(|record| &record.names) {
         match constraints.check(name.as_str()) {
             Ok(()) => names.extend([name.clone()]),
-            // An older version or a rollback can leave such a name registered. Refusing the leaf would take the service off the mesh.
+            // An older release or a rollback can leave such a name registered. Refusing the leaf would cut the service
+            // off from the mesh.
             Err(violation) => log::warn!(%service, %violation, "a registered DNS name is omitted from the certificate"),
         }
     }

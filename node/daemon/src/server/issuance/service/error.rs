@@ -11,17 +11,17 @@ use carrack_authority::{
 use super::ISSUE_WITHIN;
 use crate::server::error_reason::ErrorReason;
 
-/// Why no leaf was issued.
+/// The reason why no leaf was issued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
-    /// The request is at fault.
+    /// The request is invalid.
     #[error("{0}")]
     CallerMistake(String),
     /// The CSR is malformed, or requests something that is never issued.
     #[error("{}", carrack_raft::error_chain::chain_of(.0))]
     CsrRefused(CsrError),
     /// The identity in the CSR differs from the identity in the request.
-    #[error("the CSR asks for {asked}, and the request is for {named}")]
+    #[error("the CSR requests {asked}, but the request is for {named}")]
     OtherIdentity {
         /// The identity in the CSR.
         asked: Identity,
@@ -35,42 +35,42 @@ pub enum IssueError {
         text: String,
         reason: Option<ErrorReason>,
     },
-    /// The CSR requests a DNS name that is not its service's, or that the root's name constraints exclude.
+    /// The CSR requests a DNS name that does not belong to its service, or that the root's name constraints exclude.
     #[error("{0}")]
     ForeignDnsName(String),
     /// Too many requests.
     #[error("{RATE_LIMITED}: {reason}")]
     RateLimited {
-        /// Which limit.
+        /// The limit that was reached.
         reason: String,
-        /// When to come back.
+        /// The time to wait before a retry.
         retry_after: Duration,
     },
-    /// The table of leaves, or the token's share of it, is full until some leaves expire.
+    /// The limit on unexpired leaves, in total or for this token, is reached until some leaves expire.
     #[error("{RATE_LIMITED}: {0}")]
     ShareUsed(String),
-    /// Issuing is halted.
-    #[error("issuing is halted in this datacenter; an operator resumes it with `carrack ca unhalt`")]
+    /// An operator has halted issuing.
+    #[error("issuing is halted in this datacenter; an operator can resume it with `carrack ca unhalt`")]
     Halted,
     /// Issuing may be halted: this secondary has had no contact with the primary for too long.
     #[error("{0}")]
     HaltUnknown(String),
-    /// Too few servers have free space for another record.
+    /// Too few servers have enough free disk space for another record.
     #[error("{0}")]
     NoRoom(String),
-    /// This server cannot issue now.
+    /// This server is temporarily unable to issue.
     #[error("{0}")]
     Unavailable(String),
-    /// Another issuer replaced this one while the leaf was signed.
+    /// The issuer was replaced while the leaf was being signed.
     #[error("{0}")]
     IssuerRefused(String),
-    /// The log did not answer in time: the server drops the certificate, although a record of it may exist.
-    #[error("outcome unknown: the certificate was not recorded within {} s and is dropped; ask for a new one", ISSUE_WITHIN.as_secs())]
+    /// The commit timed out. The server discards the certificate, although its record may still be committed.
+    #[error("outcome unknown: the certificate was not recorded within {} s and was discarded; request a new one", ISSUE_WITHIN.as_secs())]
     OutcomeUnknown,
 }
 
 impl IssueError {
-    /// A missing permission. The message gets Consul's prefix.
+    /// Creates a permission error whose message starts with Consul's prefix.
     pub fn denied(why: impl Display) -> Self {
         Self::PermissionDenied { text: format!("{PERMISSION_DENIED}{why}"), reason: None }
     }

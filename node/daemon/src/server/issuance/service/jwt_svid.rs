@@ -1,4 +1,5 @@
-//! JWT-SVIDs: requested and entitled like leaves, signed by this server's own key. No record of them is kept: they live for minutes.
+//! Issues JWT-SVIDs. Requests are authorized like leaf requests, and signed with this server's own JWT key. JWT-SVIDs
+//! expire within minutes, so they are not recorded in the log.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,23 +17,23 @@ use carrack_base::{
 use super::{IssueError, IssuingDesk, TOKEN_IS_STALE};
 use crate::server::{cluster::clock_problems, issuance::jwt_keys::JwtKeys};
 
-/// How long a JWT-SVID lives if nobody asks for another time: as long as SPIRE's.
+/// The default TTL of a JWT-SVID, which matches SPIRE's.
 const TTL: Duration = Duration::from_secs(300);
 
-/// Where JWT-SVIDs come from.
+/// The keys and the issuer URL that this server signs JWT-SVIDs with.
 pub struct SvidDesk {
     pub keys: JwtKeys,
-    /// Where OpenID's clients find the keys; `None`: nowhere.
+    /// The `iss` claim: the URL at which OpenID Connect clients discover the keys. `None` omits the claim.
     pub issuer: Option<String>,
 }
 
 /// A request for a JWT-SVID.
 pub struct SvidRequest {
-    /// Whose token asks.
+    /// The accessor id of the caller's ACL token.
     pub accessor: AccessorId,
     pub service: Name,
     pub audiences: Vec<String>,
-    /// Another life than the usual one.
+    /// The requested TTL. `None` selects the default.
     pub ttl: Option<Duration>,
 }
 
@@ -44,12 +45,13 @@ pub struct Svid {
 }
 
 impl IssuingDesk {
-    /// Signs a JWT-SVID for a service that the token may be.
+    /// Signs a JWT-SVID for the service, if the token has permission to use that service's identity.
     pub async fn sign_svid(&self, desk: &SvidDesk, request: SvidRequest) -> Result<Svid, IssueError> {
         self.entitled(&request)?;
         let _place = self.admit(&self.replica.state().state)?;
         let signer = desk.keys.signer().await.map_err(IssueError::Unavailable)?;
-        // The first key takes seconds to be published: the token, or the right to issue, may have gone meanwhile.
+        // Authorize again: publishing the first key takes seconds, and the token may have been deleted or issuing
+        // halted in that time.
         let (subject, issued_at) = self.entitled(&request)?;
         let expires_at = issued_at.plus(request.ttl.unwrap_or(TTL).min(JWT_SVID_TTL_MAX));
         let issuer = desk.issuer.clone();
@@ -69,7 +71,7 @@ impl IssuingDesk {
         Ok(svid)
     }
 
-    /// Whose it is, and the time by the servers' clocks.
+    /// Authorizes the request. Returns the subject's SPIFFE ID and the current time according to the servers' clocks.
     fn entitled(&self, request: &SvidRequest) -> Result<(SpiffeId, Timestamp), IssueError> {
         let (applied, now) = (self.replica.state(), self.replica.log_time());
         let state = &applied.state;
@@ -77,18 +79,18 @@ impl IssuingDesk {
         if let Some(reason) = clock_problems::issuing_stands(state) {
             return Err(IssueError::Unavailable(reason));
         }
-        let cluster = state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter has not begun".into()))?;
+        let cluster = state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter is not bootstrapped yet".into()))?;
         let token: &Arc<Token> = state
             .acl()
             .token(request.accessor, now)
-            .ok_or_else(|| IssueError::denied(format!("token {} has ended", request.accessor)))?;
+            .ok_or_else(|| IssueError::denied(format!("token {} has expired or was deleted", request.accessor)))?;
         if state.is_stale(token, now, self.token_staleness_max) {
             return Err(IssueError::denied(TOKEN_IS_STALE));
         }
         let subject =
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), request.service.clone());
         state.authorizer(token).may_be(&subject.path).map_err(|lacks| IssueError::denied(lacks.of(token.accessor)))?;
-        // As the log has it for leaves.
+        // The state machine applies the same namespace check to leaves.
         let within = request.service.namespace();
         if !state.has_namespace(within) {
             return Err(match state.namespace(within) {

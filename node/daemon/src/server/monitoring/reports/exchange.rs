@@ -62,9 +62,10 @@ pub async fn poll_peers(context: &Context) {
         let polled = timeout(RESPONSE_WITHIN, poll(context, member)).await;
         match polled.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
             Ok(report) => drop(lock(peers).insert(member.node, report)),
-            // `status` reports an unreachable server by other means, and an older release has no report.
+            // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
+            // report.
             Err(error) => {
-                log::debug!(server = %member.name, error, "no report from a server");
+                log::debug!(server = %member.name, error, "cannot fetch the report of a server");
                 lock(peers).remove(&member.node);
             }
         }
@@ -91,7 +92,7 @@ async fn connect_to(context: &Context, member: &Member) -> Result<Channel, tonic
         async move {
             let (stream, server) = dialer.dial(&address).await?;
             if (server.cluster, server.node) != expected {
-                return Err(io::Error::other(format!("{server} is at this address")));
+                return Err(io::Error::other(format!("a different server, {server}, responded at this address")));
             }
             Ok(stream)
         }
@@ -117,7 +118,7 @@ async fn report_to_primary(context: &Context, channels: &WanChannels) {
     }
 }
 
-/// Whether this datacenter has joined the primary, and this server sees no sign that it is still connected.
+/// Returns whether this datacenter has joined the primary, but this server sees no sign that it is still connected.
 fn has_lost_contact(context: &Context, state: &State, primary: &Datacenter) -> bool {
     let (now, heard_at) = (context.replica.log_time(), state.progress(Table::Datacenters).heard_at);
     if heard_at == Timestamp::EPOCH {
@@ -132,7 +133,8 @@ fn has_lost_contact(context: &Context, state: &State, primary: &Datacenter) -> b
     }
 }
 
-/// Returns whether the exchange succeeded.
+/// Sends this datacenter's report to the primary and stores the primary's report. Returns whether the exchange
+/// succeeded.
 async fn exchange(context: &Context, channels: &WanChannels, state: &State, primary: &Datacenter) -> bool {
     let response = async {
         let reached = channels.reach(primary).await.map_err(|error| error.to_string())?;
@@ -146,9 +148,10 @@ async fn exchange(context: &Context, channels: &WanChannels, state: &State, prim
             context.reports().receive(state, &primary.name, report, context.replica.log_time());
             true
         }
-        // The replication streams report an unreachable primary, and an older release has no such service.
+        // Not worth a warning: the replication streams report an unreachable primary, and older releases lack this
+        // service.
         Err(error) => {
-            log::debug!(error, "no report was exchanged with the primary");
+            log::debug!(error, "cannot exchange reports with the primary");
             false
         }
     }
@@ -175,7 +178,7 @@ async fn wait_for_progress(context: &Context, reported: &State) {
         }
         let seen = applied.state.modified(&WatchKey::Followed);
         if let Err(error) = context.replica.wait_for(WatchKey::Followed, seen, deadline).await {
-            log::debug!(%error, "the next report waits for the full interval");
+            log::debug!(%error, "cannot watch replication progress; sending the next report after the full interval");
             sleep_until(deadline).await;
         }
     }

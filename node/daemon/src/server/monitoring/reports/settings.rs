@@ -12,7 +12,7 @@ use crate::server::context::Context;
 /// Effective values by key in the configuration file. An empty value means that the setting is not set.
 pub type SettingValues = BTreeMap<String, String>;
 
-/// The longest value that is compared and shown.
+/// The maximum length of a compared and reported value. Longer values are truncated.
 const VALUE_CHARACTERS_MAX: usize = 512;
 
 /// The servers that must share a setting.
@@ -29,7 +29,7 @@ struct SharedSetting {
     scope: Scope,
     /// The consequence of a mismatch.
     effect: &'static str,
-    /// `None` if the setting has no effect on this server.
+    /// Reads the value from the configuration. Returns `None` if the setting has no effect on this server.
     value: fn(&Config) -> Option<String>,
 }
 
@@ -115,19 +115,19 @@ fn name(name: Option<&Name>) -> String {
     name.map(Name::to_string).unwrap_or_default()
 }
 
-/// The values of the shared settings in `config`.
+/// Returns the values of the shared settings in `config`.
 pub fn shared_values(config: &Config) -> SettingValues {
     SHARED.iter().filter_map(|setting| Some((setting.key.to_owned(), (setting.value)(config)?))).collect()
 }
 
-/// The known settings in `values` that are compared within `scope`, with bounded values.
+/// Returns the known settings in `values` that are compared within `scope`. Long values are truncated.
 pub(super) fn select(values: &SettingValues, scope: Scope) -> SettingValues {
     let compared = SHARED.iter().filter(|setting| scope == Scope::Datacenter || setting.scope == scope);
     let present = compared.filter_map(|setting| values.get_key_value(setting.key));
     present.map(|(key, value)| (key.clone(), value.chars().take(VALUE_CHARACTERS_MAX).collect())).collect()
 }
 
-/// One problem for each setting whose value differs between servers that must share it.
+/// Returns one problem for each setting whose value differs between servers that must share it.
 pub fn mismatches(context: &Context, state: &State) -> Vec<String> {
     let mut servers = local_servers(context, state, Scope::Datacenter);
     for other in state.datacenters() {
