@@ -1,5 +1,5 @@
-//! The agent of a host: it answers its workloads from memory, follows its servers in the background, and goes on without them. A server
-//! plays the agent for its own machine with the same cache.
+//! The per-host agent. It serves local workloads from memory, receives updates from its servers in the background, and
+//! keeps serving while they are unreachable. A server uses the same leaf cache to act as the agent for its own host.
 
 pub mod certificate_renewal;
 pub mod data_directory;

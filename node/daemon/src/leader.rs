@@ -1,5 +1,6 @@
-//! What the leader keeps true: the CA is initialised, requests are signed, roots rotate and are pruned, keys are sealed, servers come and go.
-//! One file per reconciler; each observes, takes a pure plan of `authority`, and acts.
+//! The leader's reconcilers. They initialize the CA, sign requests, rotate and prune roots, reseal keys, and add and
+//! remove servers. Each reconciler has its own file: it observes the state, computes a pure plan from `authority`, and
+//! acts on it.
 
 pub mod compromise;
 pub mod federated_bundles;

@@ -1,4 +1,4 @@
-//! The parts of a server, its leader, an agent and a proxy.
+//! The components of carrack's long-running roles: server, leader, agent and proxy.
 
 pub mod agent;
 pub mod leader;

@@ -1,5 +1,6 @@
-//! A proxy for programs that speak no TLS: it is the service to others, by mutual TLS with the agent's live leaf, and asks the agent about each
-//! client. What it takes from its host is in plain text, on addresses that the operator names.
+//! A sidecar proxy for programs that do not speak TLS. It represents a service in mTLS connections with the agent's
+//! current leaf, and has the agent authorize each client. Local traffic is plaintext, on addresses that the operator
+//! configures.
 
 mod agent;
 mod endpoints;
@@ -29,63 +30,60 @@ pub use self::{
     options::{REMOTES_MAX, Upstream, UpstreamTarget, has_port},
 };
 
-/// The most connections of one listener; each takes two descriptors and about 200 KiB.
+/// Maximum number of connections per listener. Each takes two file descriptors and about 200 KiB.
 const CONNECTIONS_MAX: usize = 4096;
 
-/// What a proxy does.
+/// The configuration of a proxy.
 #[derive(Clone, Debug)]
 pub struct ProxyOptions {
-    /// The service that it is; `None`: the only one that the agent gives it.
+    /// The service that the proxy represents. If `None`, the agent must provide exactly one identity.
     pub service: Option<Name>,
-    /// Where other services reach it, and the program behind it, as `host:port`.
+    /// The listen address for other services, and the `host:port` of the local program.
     pub inbound: Option<(SocketAddr, String)>,
-    /// What it reaches.
+    /// The services that local programs reach through the proxy.
     pub upstreams: Vec<Upstream>,
-    /// The agent's socket.
+    /// The path of the agent's socket.
     pub socket: PathBuf,
-    /// Where `/metrics` is answered.
+    /// The listen address for `/metrics`.
     pub metrics: Option<SocketAddr>,
 }
 
-/// What a proxy needs from the machine. The simulator has its own of each.
+/// The host facilities that a proxy needs. The simulator provides its own implementation of each.
 #[derive(Clone)]
 pub struct ProxyPorts {
-    /// The machine's clock.
     pub wall_clock: Arc<dyn WallClock>,
-    /// Connections.
+    /// The network for inbound and outbound connections.
     pub network: Arc<dyn RelayNetwork>,
-    /// The way to the agent.
+    /// The connector for the agent's socket.
     pub sockets: Arc<dyn LocalSockets>,
 }
 
 impl ProxyPorts {
-    /// Those of a real machine.
+    /// Returns the implementations for a real host.
     pub fn of_machine() -> Self {
         Self { wall_clock: Arc::new(MachineClock), network: Arc::new(RelayTcp), sockets: Arc::new(UnixSockets) }
     }
 }
 
-/// A proxy could not begin.
+/// An error while starting a proxy.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// A port cannot be opened.
-    #[error("cannot listen on {address}: give another address, or stop what uses this one")]
+    /// A listener cannot be bound.
+    #[error("cannot listen on {address}; use another address, or stop the process that is using it")]
     Listen {
-        /// The address.
         address: SocketAddr,
-        /// What the operating system said.
         source: io::Error,
     },
 }
 
-/// Runs a proxy until it is dropped. `ready` is called once it has its leaf, with who it is.
-/// Boxed, because an `async fn` is compiled in each crate that awaits it, with all that it starts.
+/// Runs a proxy until the future is dropped. Calls `ready` with the service name once the proxy has its leaf. The
+/// future is boxed, because an `async fn` is compiled, with everything that it starts, in each crate that awaits it.
 pub fn run(options: ProxyOptions, ports: ProxyPorts, ready: Ready<'_>) -> BoxFuture<'_, Result<(), ProxyError>> {
     run_in_namespace(options, None, ports, ready)
 }
 
-/// Like [`run`], for a user who named a namespace other than `default`. Without [`ProxyOptions::service`], the proxy accepts only an
-/// identity in that namespace.
+/// Like [`run`], for a user who specified a namespace other than `default`. Without [`ProxyOptions::service`], the
+/// proxy accepts only an identity in that namespace.
 pub fn run_in_namespace(
     options: ProxyOptions,
     namespace: Option<Name>,
@@ -109,7 +107,7 @@ async fn serve(
         let listener = TcpListener::bind(address).await.map_err(|source| ProxyError::Listen { address, source })?;
         tasks.spawn(metrics::serve(listener, metrics.clone()));
     }
-    // Before there is a leaf nobody is let wait: the ports are opened, and refuse nobody, after it.
+    // Bind the listeners only after the leaf has arrived, so that clients never wait on a proxy that cannot serve them.
     let network = ports.network.clone();
     let agent = Arc::new(Agent::new(options.socket, options.service, namespace, ports));
     let service = {
@@ -131,7 +129,7 @@ async fn serve(
         tasks.spawn(Outbound::new(agent.clone(), upstream, network.clone(), metrics.clone()).run(listener));
     }
     ready(&service);
-    // None of them ends.
+    // These tasks never finish.
     while tasks.join_next().await.is_some() {}
     Ok(())
 }

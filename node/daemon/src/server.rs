@@ -1,5 +1,5 @@
-//! The parts of one server: where it issues, what it keeps true about itself, how it reaches other servers and datacenters. `assembly` puts
-//! them together.
+//! The components of a server: issuance, reconciliation of its own state, and communication with other servers and
+//! datacenters. The `startup` crate assembles them.
 
 pub mod agent_feed;
 pub mod cluster;

@@ -1,4 +1,5 @@
-//! What carrack relies on outside of its log: the providers that hold root keys, and the platforms that vouch for workloads.
+//! Integrations with external systems: the CA providers that hold root keys, and the identity platforms that
+//! authenticate workloads.
 
 pub mod auth;
 pub mod provider;

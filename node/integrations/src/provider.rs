@@ -1,4 +1,5 @@
-//! CA providers: whoever keeps a root's key. A provider does what a root does and never signs leaves, so issuing waits for nobody outside.
+//! CA providers, which hold the private keys of roots. A provider signs issuers and cross-signed certificates but never
+//! leaves, so leaf issuance does not depend on an external system.
 
 pub mod aws;
 pub mod builtin;
@@ -39,38 +40,38 @@ pub use self::{
     supplied::{SuppliedRoot, SuppliedRootError},
 };
 
-/// What a new root shall be.
+/// The parameters of a new root.
 #[derive(Clone, Debug)]
 pub struct RootRequest {
-    /// The name space that it vouches for.
+    /// The trust domain that the root issues certificates for.
     pub trust_domain: TrustDomain,
-    /// The kind of its key.
     pub key_kind: KeyKind,
-    /// The time now.
+    /// The current cluster time.
     pub now: Timestamp,
-    /// How long it lives.
     pub ttl: Duration,
-    /// By how much the log's time, which is `now`, is ahead of the servers' clocks.
+    /// How far cluster time (`now`) is ahead of the servers' clocks.
     pub ahead: Duration,
-    /// Who shall be able to open its key, where the provider keeps that in the state.
+    /// The recipients that the key is sealed to, if the provider stores the key in the replicated state.
     pub seal_to: SealTo,
-    /// What a provider outside of the servers calls it there: asked again after a crash, the provider finds what it has made.
+    /// The root's name in an external provider. A retry after a crash uses it to find the root that was already
+    /// created.
     pub name: String,
-    /// How long leaves live, and issuers: the root outlives both.
+    /// The leaf TTL and the issuer TTL. The root must outlive both.
     pub lives_below: (Duration, Duration),
-    /// The certificates of the bundle's roots: it is none of them.
+    /// The certificates of the roots in the trust bundle. The new root must differ from all of them.
     pub bundle: Vec<Der>,
-    /// Whether its subject key identifier is SHA-1 over the key (RFC 5280 section 4.2.1.2, method 1): the active root's provider gives a
-    /// bridge no other one.
+    /// Whether the subject key identifier must be the SHA-1 hash of the key (RFC 5280 section 4.2.1.2, method 1). Set
+    /// if the active root's provider cannot put any other identifier in a cross-signed certificate.
     pub is_named_by_sha1: bool,
-    /// Which existing CAs the provider may adopt.
+    /// The root history, which determines the existing CAs that the provider may adopt.
     pub history: RootHistory,
     /// The DNS names that the name constraints of the root must permit.
     pub dns_names: NamesInUse,
 }
 
 impl RootRequest {
-    /// The next root of a datacenter, as it is configured. `what` tells apart the requests of one datacenter.
+    /// Builds the request for a datacenter's next root from its CA configuration. `what` makes the root's name unique
+    /// within the datacenter.
     pub fn new(state: &State, cluster: &Cluster, now: Timestamp, what: impl fmt::Display) -> Self {
         let config = &state.ca_config().config;
         let (clocks, _) = state.clock().life_of_ca(now, config.root_ttl);
@@ -90,21 +91,22 @@ impl RootRequest {
         }
     }
 
-    /// From when, and for how long, it is signed: like every CA certificate it begins by the clocks.
+    /// Returns the start time and the TTL to sign with. Like every CA certificate, the root starts at wall-clock time
+    /// rather than cluster time.
     pub fn life(&self) -> (Timestamp, Duration) {
         (self.now.minus(self.ahead), self.ttl.saturating_add(self.ahead))
     }
 
-    /// What the bundle's certificates say.
+    /// Parses the certificates of the trust bundle.
     pub fn bundle_facts(&self) -> Result<Vec<CertificateFacts>, CertificateError> {
         self.bundle.iter().map(|der| CertificateFacts::read(der.as_bytes())).collect()
     }
 }
 
-/// What a provider knows of its roots without making anything.
+/// The result of a provider's read-only health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outlook {
-    /// A root there that is newer than the active one, and that nobody asked for here.
+    /// A root in the provider that is newer than the active root and that carrack did not request.
     pub newer_root: Option<KeyId>,
     /// A problem that does not stop the provider yet, such as a token that will expire.
     pub warning: Option<String>,
@@ -113,50 +115,46 @@ pub struct Outlook {
 /// The recipients of a sealed key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealTo {
-    /// The servers, with their recipients, in ascending order of the ids.
+    /// The node ID and encryption recipient of each server, sorted by ID.
     pub slots: Vec<(NodeId, String)>,
     /// The operator's recovery recipient.
     pub recovery: Option<String>,
 }
 
-/// An issuer to sign.
+/// A request to sign a server's issuer certificate.
 #[derive(Clone, Debug)]
 pub struct IssuerToSign {
-    /// The request, checked.
     pub csr: VerifiedIssuerCsr,
-    /// The server's datacenter, which the subject shows.
+    /// The server's datacenter, which appears in the subject.
     pub datacenter: Name,
-    /// The server's name, which the subject shows.
+    /// The server's name, which appears in the subject.
     pub server: Name,
-    /// The time now.
     pub now: Timestamp,
-    /// How long it may live; its root's end cuts it.
+    /// The maximum lifetime. The certificate never outlives its root.
     pub ttl: Duration,
-    /// Its serial.
     pub serial: Serial,
 }
 
-/// A root to cross-sign by the one before it.
+/// A request to cross-sign the next root with the previous root.
 #[derive(Clone, Debug)]
 pub struct BridgeToSign {
-    /// The next root's certificate, of whichever provider: self-signed, or an intermediate of the operator's own root.
+    /// The next root's certificate, from any provider. It is self-signed, or an intermediate under the operator's own
+    /// root.
     pub next_root: Der,
-    /// The next root's own request, where the former one's provider signs nothing else.
+    /// A CSR from the next root, for providers that can only cross-sign a CSR.
     pub request: Option<Der>,
-    /// The trust domain of both.
+    /// The trust domain of both roots.
     pub trust_domain: TrustDomain,
-    /// The time now.
     pub now: Timestamp,
-    /// Its serial.
     pub serial: Serial,
 }
 
-/// Whoever keeps a root's key.
+/// A backend that holds the private keys of roots and signs with them.
 pub trait CaProvider: Send + Sync {
-    /// Its name in root records.
+    /// Returns the name that identifies this provider in root records.
     fn name(&self) -> &str;
 
-    /// Makes a root.
+    /// Creates a root.
     fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>>;
 
     /// Signs an issuer under a root of this provider.
@@ -166,38 +164,43 @@ pub trait CaProvider: Send + Sync {
         issuer: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>>;
 
-    /// Whether it can cross-sign: one that cannot is left behind only with `ForceWithoutCrossSigning`.
+    /// Returns whether this provider can cross-sign. If it cannot, rotating away from it requires
+    /// `ForceWithoutCrossSigning`.
     fn can_cross_sign(&self) -> bool;
 
-    /// Tries what a rotation to it, and later away from it, needs, and makes nothing. Says in words what the next root is.
+    /// Checks the prerequisites for a rotation to this provider, and for a later rotation away from it, without
+    /// creating anything. Returns a human-readable description of the next root.
     fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
-        let made = format!("a new root with a key of the kind {}", request.key_kind);
+        let made = format!("a new root with an {} key", request.key_kind);
         async move { Ok(made) }.boxed()
     }
 
-    /// Whether it has the key of a root that was made by a provider of this kind, wherever that was then.
+    /// Returns whether this provider has the key of a root that a provider of the same kind created, possibly at
+    /// another location.
     fn holds<'a>(&'a self, _root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
         async { Ok(false) }.boxed()
     }
 
-    /// Tries what a bridge from this root to the next one needs, and signs nothing.
+    /// Checks that this root can cross-sign the next root, without signing anything.
     fn try_bridge<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
         async move { self.watch(Some(root)).await.map(drop) }.boxed()
     }
 
-    /// Keeps the way to the provider open, and looks after its root: whether that can sign there. Without one, the way alone.
+    /// Keeps the session with the provider alive, and checks that the active root can still sign. Without an active
+    /// root, checks only the connection.
     fn watch<'a>(&'a self, _active: Option<&'a Root>) -> BoxFuture<'a, Result<Outlook, ProviderError>> {
         async { Ok(Outlook::default()) }.boxed()
     }
 
-    /// Makes the key of a root whose certificate another CA signs, and the request for that.
+    /// Generates a key and a CSR for a root that an external CA will sign.
     fn request_root(&self, _request: RootRequest) -> BoxFuture<'_, Result<RequestedRoot, ProviderError>> {
         let provider = self.name().to_owned();
-        let reason = "its roots are certified where their keys are, and by nobody else".into();
+        let reason = "this provider does not support CSRs for an externally signed root".into();
         async move { Err(ProviderError::Refused { provider, reason }) }.boxed()
     }
 
-    /// The root of such a key. `pem`: the certificate that was signed for it, then those above it.
+    /// Builds the root for a key from [`Self::request_root`]. `pem` contains the signed certificate, followed by its
+    /// chain.
     fn certify_root<'a>(
         &'a self,
         _requested: &'a RequestedRoot,
@@ -206,21 +209,21 @@ pub trait CaProvider: Send + Sync {
         _without_cross_signing: bool,
     ) -> BoxFuture<'a, Result<NewRoot, ProviderError>> {
         let provider = self.name().to_owned();
-        let reason = "its roots are certified where their keys are, and by nobody else".into();
+        let reason = "this provider does not support importing an externally signed root certificate".into();
         async move { Err(ProviderError::Refused { provider, reason }) }.boxed()
     }
 
-    /// Whether it cross-signs only what a root requests itself.
+    /// Returns whether this provider needs a CSR from the next root in order to cross-sign it.
     fn bridges_by_request(&self) -> bool {
         false
     }
 
-    /// Whether its roots can request a bridge to them.
+    /// Returns whether this provider's roots can create a CSR for cross-signing.
     fn requests_bridges(&self) -> bool {
         false
     }
 
-    /// The request of a root of this provider for a bridge to it; `None`: it cannot make one.
+    /// Creates the CSR for cross-signing a root of this provider. Returns `None` if the provider cannot create one.
     fn request_bridge<'a>(
         &'a self,
         _root: &'a Root,
@@ -229,68 +232,58 @@ pub trait CaProvider: Send + Sync {
         async { Ok(None) }.boxed()
     }
 
-    /// Gives up what it has for a root that leaves the bundle.
+    /// Releases the provider's resources for a root that is being removed from the trust bundle.
     fn leave<'a>(&'a self, _root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
         async { Ok(()) }.boxed()
     }
 
-    /// Cross-signs the next root by a root of this provider. The bridge has path length 1, begins no earlier than `root`, and ends with
-    /// the first of both.
+    /// Cross-signs the next root with a root of this provider. The cross-signed certificate has path length 1. It is
+    /// not valid before `root` is, and expires when the first of the two roots does.
     fn cross_sign<'a>(&'a self, root: &'a Root, bridge: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>>;
 }
 
-/// A provider could not do it.
+/// A failed CA provider operation.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderError {
-    /// A root names a provider that this server does not have.
-    #[error("this server has no CA provider `{provider}`, it has {known}")]
+    /// A root refers to a provider that this server does not have.
+    #[error("this server has no CA provider `{provider}`; the available providers are {known}")]
     Unknown {
-        /// The provider.
         provider: String,
-        /// Those that there are.
+        /// The names of the available providers.
         known: String,
     },
-    /// Whoever keeps the key elsewhere did not do it.
-    #[error("the CA provider `{provider}` did not do it: {reason}")]
+    /// The provider rejected the operation or could not complete it.
+    #[error("the CA provider `{provider}` failed: {reason}")]
     Refused {
-        /// The provider.
         provider: String,
-        /// What it said.
         reason: String,
     },
-    /// The root has no sealed key, so this provider did not make it.
-    #[error("root {0} has no sealed key in the state: another provider keeps it")]
+    /// The root has no sealed key, so the built-in provider did not create it.
+    #[error("root {0} has no sealed key in the replicated state, because another provider holds its key")]
     NoSealedKey(KeyId),
-    /// The root's key cannot be opened.
-    #[error("the key of root {root} cannot be opened by this server")]
+    #[error("this server cannot decrypt the key of root {root}")]
     Unseal {
-        /// The root.
         root: KeyId,
-        /// Why.
         #[source]
         source: SealError,
     },
-    /// Something that is sealed cannot be opened.
-    #[error("what is sealed to the servers cannot be opened by this one")]
+    #[error("this server cannot decrypt data that is sealed to the servers")]
     Open(#[source] SealError),
-    /// A recipient or the sealing failed.
-    #[error("a root key cannot be sealed")]
+    /// A recipient is invalid, or encryption failed.
+    #[error("cannot seal a root key")]
     Seal(#[source] SealError),
-    /// This server's own keys cannot be used.
     #[error("this server's keys cannot be used")]
     Keys(#[from] ServerKeysError),
-    /// A key cannot be made or read.
-    #[error("a root key cannot be made or read")]
+    #[error("cannot generate or parse a root key")]
     Key(#[from] KeyError),
-    /// A certificate cannot be made.
-    #[error("a certificate cannot be made")]
+    #[error("cannot create a certificate")]
     Certificate(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The operator's key or certificates are refused; nothing was changed.
+    /// The key or certificates that the operator supplied were rejected. Nothing was changed.
     #[error(transparent)]
     Supplied(#[from] SuppliedRootError),
 }
 
-/// A certificate cannot be read or made.
+/// Wraps an error from parsing or creating a certificate.
 pub fn certificate_error(error: impl std::error::Error + Send + Sync + 'static) -> ProviderError {
     ProviderError::Certificate(Box::new(error))
 }

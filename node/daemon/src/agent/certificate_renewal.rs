@@ -1,5 +1,6 @@
-//! The agent's own certificate: what it shows its servers, renewed at about half life and when its root stops being active. The key stays:
-//! by it the servers know the agent, so that one that slept past its certificate's end comes back.
+//! Renews the client certificate that the agent presents to its servers. It is renewed at about half of its lifetime,
+//! and when its root is no longer active. The key never changes: the servers identify the agent by its key, so an agent
+//! that was suspended past the certificate's expiry can still renew.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,16 +29,16 @@ use super::{
 };
 use crate::server::reconciler::StepError;
 
-/// How long nothing is looked at while nothing is due.
+/// Maximum interval between checks while no renewal is due.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// The rest after a renewal.
+/// Delay after a successful renewal.
 const RENEWED_REST: Duration = Duration::from_secs(5);
-/// The first pause after a failed renewal; it doubles.
+/// Initial backoff after a failed renewal. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest such pause.
+/// Maximum backoff after a failed renewal.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Keeps the agent's own certificate fresh.
+/// The task that renews the agent's client certificate.
 pub struct OwnCertificateTask {
     pub identity: AgentIdentity,
     pub directory: Arc<AgentDirectory>,
@@ -49,23 +50,23 @@ pub struct OwnCertificateTask {
 }
 
 impl OwnCertificateTask {
-    /// Renews until the future is dropped.
+    /// Runs the renewal loop until the future is dropped.
     pub async fn run(&self) {
         let mut bundles = self.followed.bundles();
         let mut spread = jitter::spread(&*self.entropy);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let kept = self.directory.credential(&*self.key_maker);
         let mut root = kept.ok().and_then(|kept| root_of(&kept.chain_pem));
-        // When it was seen first that the root above it is left.
+        // The time at which the certificate's root was first seen to be inactive.
         let mut left_at = None;
-        // Until then a new one rests that was due at once, by a clock that is far ahead.
+        // If the clock is far ahead, a new certificate is due immediately. Its renewal is deferred until this time.
         let mut rests_until = Timestamp::EPOCH;
         loop {
             let bundle = bundles.borrow_and_update().clone();
             let due = bundle.as_ref().and_then(|bundle| self.due_at(bundle, root, spread, rests_until, &mut left_at));
             let left = due.map_or(LOOK_AGAIN, |due| due.since(self.followed.now()).min(LOOK_AGAIN));
             if due.is_none() || !left.is_zero() {
-                // An error means that the time is over, or that the agent stops.
+                // Ignore the result: either the timeout elapsed or the agent is shutting down.
                 drop(timeout(left.max(Duration::from_millis(10)), bundles.changed()).await);
                 continue;
             }
@@ -80,14 +81,15 @@ impl OwnCertificateTask {
                     sleep(RENEWED_REST).await;
                 }
                 Err(error) => {
-                    log::warn!(error = %carrack_raft::error_chain::describe(&*error), "the agent's own certificate could not be renewed; it is tried again");
+                    log::warn!(error = %carrack_raft::error_chain::describe(&*error), "cannot renew the agent's client certificate; retrying");
                     sleep(backoff.next_delay()).await;
                 }
             }
         }
     }
 
-    /// When the shown certificate is renewed; `None`: nothing is known that it could be renewed under.
+    /// Returns the time at which to renew the current certificate, or `None` if no active root or no certificate is
+    /// known.
     fn due_at(
         &self,
         bundle: &HeldBundle,
@@ -99,41 +101,42 @@ impl OwnCertificateTask {
         let active = bundle.roots().iter().find(|root| root.phase == RootPhase::Active)?;
         let facts = self.shown.facts()?;
         let in_time = in_time(&facts, spread);
-        // Not when the clock has gone back since: it is due in time again.
+        // Ignore the deferral if the clock has since moved back, because the regular schedule applies again.
         let in_time = if in_time <= self.followed.now() { in_time.max(rests_until) } else { in_time };
         if root == Some(active.made.id) {
             return Some(in_time);
         }
-        // As leaves are: all agents of a datacenter do so now.
+        // Spread the renewals like those of leaves, because all agents of the datacenter renew now.
         let within = self.shown.issuer().and_then(|issuer| bundle.told.leaving.get(&issuer).copied());
         let left_at = *left_at.get_or_insert(self.followed.now());
         let paced = left_at.plus(within.unwrap_or_default() / u32::from(u8::MAX) * u32::from(spread));
         Some(paced.min(in_time))
     }
 
-    /// Asks for the next certificate and shows it; the chain that is shown then.
+    /// Requests a new certificate, starts presenting it, and returns its chain.
     async fn renew(&self) -> Result<String, StepError> {
         let key = self.directory.own_key(&*self.key_maker)?;
         let csr = own_request(&self.identity, &key, &*self.key_maker)?;
         let answer = self.link.renew(&csr).await?;
         let chain_pem = own_chain(&answer, &key, &*self.key_maker)?;
-        let chain_pem = chain_pem.ok_or("the servers' answer is not of this agent's key")?;
+        let chain_pem = chain_pem.ok_or("the certificate from the server does not match this agent's key")?;
         self.shown.show(&ServerCredential { key, chain_pem: chain_pem.clone() })?;
-        log::info!("the agent's own certificate is renewed");
-        // With a full disk, say: after the next start the one before is shown, and its key is known all the same.
+        log::info!("renewed the agent's client certificate");
+        // For example, the disk is full. After a restart the agent presents its previous certificate, and the servers
+        // still recognize its key.
         if let Err(error) = self.directory.keep_certificate(&chain_pem) {
-            log::warn!(error = %chain_of(&error), "the agent's own certificate is not kept for the next start");
+            log::warn!(error = %chain_of(&error), "cannot save the agent's client certificate; the agent will use the previous one after a restart");
         }
         Ok(chain_pem)
     }
 }
 
-/// When a certificate is renewed while its root stays.
+/// Returns the regular renewal time of a certificate whose root stays active.
 fn in_time(facts: &CertificateFacts, spread: u8) -> Timestamp {
     renew_at(facts.not_before, facts.not_after, &[spread])
 }
 
-/// The root that a certificate is under, by the issuer behind it.
+/// Returns the ID of a chain's root, taken from the authority key identifier of its issuer.
 fn root_of(chain_pem: &str) -> Option<KeyId> {
     let chain = pem::decode_certificates(chain_pem).ok()?;
     CertificateFacts::read(chain.get(1)?.as_bytes()).ok()?.authority_key_id

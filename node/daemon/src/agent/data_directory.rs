@@ -1,5 +1,5 @@
-//! What an agent keeps: its name, its key with its certificate, and where its servers are. Leaves and what is known of tokens are in
-//! memory alone.
+//! The agent's data directory. It stores the agent's identity, its key and certificate, and the addresses of its
+//! servers. Leaves and token data are only kept in memory.
 
 use std::{
     io,
@@ -23,85 +23,74 @@ use carrack_base::{
 use carrack_raft::ports::Files;
 use serde::{Deserialize, Serialize};
 
-/// The file by which an agent knows that it has joined.
+/// The file whose presence shows that the agent has joined.
 pub const AGENT_FILE: &str = "agent.toml";
-/// The version of the file that this build writes and reads.
+/// The file format version that this build reads and writes.
 const FORMAT: u32 = 1;
-/// The kind of an agent's own key, whatever the CA's: every TLS library has it.
+/// The key type of an agent, regardless of the CA's key type. Every TLS library supports it.
 const OWN_KEY_KIND: KeyKind = KeyKind::EcP256;
 
-/// Who an agent is.
+/// The identity of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentIdentity {
-    /// Its datacenter.
     pub datacenter: Name,
-    /// The name space of every identity.
     pub trust_domain: TrustDomain,
-    /// The name of its host.
+    /// The node name of the agent's host.
     pub node: Name,
 }
 
 impl AgentIdentity {
-    /// The name in its certificate.
+    /// Returns the SPIFFE ID in the agent's certificate.
     pub fn spiffe(&self) -> Identity {
         let path = SpiffePath::Agent { datacenter: self.datacenter.clone(), node: self.node.clone() };
         Identity::Spiffe(SpiffeId { trust_domain: self.trust_domain.clone(), path })
     }
 }
 
-/// Where an agent's servers are, and how they are known.
+/// The addresses of an agent's servers, and the roots that authenticate them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contacts {
-    /// Where they answer agents, as `host:port`.
+    /// The addresses at which the servers accept agents, as `host:port`.
     pub servers: Vec<String>,
-    /// The bundle of their CA.
+    /// The trust bundle of the server CA.
     pub server_roots: Vec<Der>,
 }
 
-/// An agent's directory cannot be used.
+/// An error from an agent's data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentDirectoryError {
-    /// The directory itself.
+    /// The directory cannot be opened.
     #[error(transparent)]
     Place(#[from] DataDirectoryError),
-    /// The keys.
+    /// The key store failed.
     #[error("the key store of the data directory {path} cannot be used", path = path.display())]
     Keys {
-        /// The directory.
         path: PathBuf,
-        /// Why.
         source: KeyStoreError,
     },
-    /// The agent's own key.
-    #[error("the agent's own key in {path} cannot be used", path = path.display())]
+    /// The agent's private key cannot be generated or parsed.
+    #[error("the agent's private key in {path} cannot be used", path = path.display())]
     Key {
-        /// The directory.
         path: PathBuf,
-        /// Why.
         source: KeyError,
     },
-    /// A file of it.
+    /// A file operation failed.
     #[error("cannot {what} {path}", path = path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The operation, as a verb.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// What the operating system said.
         source: io::Error,
     },
-    /// Its identity is not what this program writes.
-    #[error("{path} is damaged, or was edited by hand: {reason}; make another token with `carrack token agent`, and join with an empty directory", path = path.display())]
+    /// The agent's identity file is invalid.
+    #[error("{path} is damaged or was edited by hand: {reason}; create a new token with `carrack token agent`, and join again with an empty data directory", path = path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong.
         reason: String,
     },
-    /// The key is there, its certificate is not.
-    #[error("the data directory {path} has lost the agent's key or certificate: make another token with `carrack token agent`, and join with an empty directory", path = path.display())]
+    /// The agent's key or certificate is missing.
+    #[error("the agent's key or certificate is missing from the data directory {path}; create a new token with `carrack token agent`, and join again with an empty data directory", path = path.display())]
     PartMissing {
-        /// The directory.
         path: PathBuf,
     },
 }
@@ -117,29 +106,29 @@ struct File {
     server_roots: String,
 }
 
-/// The directory of one agent, locked while it is open.
+/// An agent's data directory, which is locked while it is open.
 pub struct AgentDirectory {
     root: PathBuf,
     files: Arc<dyn Files>,
     keys: Arc<dyn KeyStore>,
-    /// Held for its lock.
+    /// Holds the directory lock.
     _place: Arc<dyn Place>,
 }
 
 impl AgentDirectory {
-    /// Opens the directory.
+    /// Opens and locks the directory.
     pub fn open(root: &Path, open: &OpenPlace) -> Result<Self, AgentDirectoryError> {
         let place = open(root)?;
         let keys = place.keys().map_err(|source| AgentDirectoryError::Keys { path: root.into(), source })?;
         Ok(Self { root: root.into(), files: place.files(), keys, _place: place })
     }
 
-    /// The directory itself.
+    /// Returns the path of the directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Who the agent is, and where its servers were; `None`: it has not joined.
+    /// Reads the agent's identity and its last known servers. Returns `None` if the agent has not joined.
     pub fn joined(&self) -> Result<Option<(AgentIdentity, Contacts)>, AgentDirectoryError> {
         let path = self.root.join(AGENT_FILE);
         let read = self.files.read(AGENT_FILE);
@@ -150,7 +139,7 @@ impl AgentDirectory {
         let file: File = toml::from_str(&text).map_err(|error| damaged(error.message().to_owned()))?;
         if file.format != FORMAT {
             return Err(damaged(format!(
-                "it has format {}, this version of carrack reads format {FORMAT}",
+                "it has format {}, but this version of carrack reads format {FORMAT}",
                 file.format
             )));
         }
@@ -164,7 +153,7 @@ impl AgentDirectory {
         Ok(Some((identity, Contacts { servers: file.servers, server_roots })))
     }
 
-    /// Keeps who the agent is and where its servers are. At the first time it is the last step of joining.
+    /// Saves the agent's identity and its servers. The first call completes the join.
     pub fn keep(&self, identity: &AgentIdentity, contacts: &Contacts) -> Result<(), AgentDirectoryError> {
         let path = self.root.join(AGENT_FILE);
         let file = File {
@@ -180,13 +169,13 @@ impl AgentDirectory {
         kept.map_err(|source| AgentDirectoryError::Io { what: "write", path, source })
     }
 
-    /// Forgets who the agent is: its next start joins anew.
+    /// Deletes the agent's identity, so that the agent joins again on its next start.
     pub fn forget(&self) -> Result<(), AgentDirectoryError> {
         let removed = self.files.remove(AGENT_FILE);
         removed.map_err(|source| AgentDirectoryError::Io { what: "delete", path: self.root.join(AGENT_FILE), source })
     }
 
-    /// The agent's own key, made at the first call: the one by which the servers know it.
+    /// Returns the private key that identifies the agent to the servers. The first call generates it.
     pub fn own_key(&self, maker: &dyn KeyMaker) -> Result<SecretKey, AgentDirectoryError> {
         if let Some(key) = self.key(maker)? {
             return Ok(key);
@@ -194,10 +183,10 @@ impl AgentDirectory {
         self.generate_key(maker)
     }
 
-    /// Discards the identity and the key of an agent that the servers have rejected. The key may be the reason for its removal, so it
-    /// must not become valid again.
+    /// Discards the identity and the key of an agent that the servers have rejected. The agent may have been removed
+    /// because of that key, so the key must not become valid again.
     pub fn reset(&self, maker: &dyn KeyMaker) -> Result<(), AgentDirectoryError> {
-        // In this order, a crash never leaves a joined directory whose certificate does not match its key.
+        // This order ensures that a crash never leaves a joined directory whose certificate does not match its key.
         self.forget()?;
         self.generate_key(maker).map(drop)
     }
@@ -208,7 +197,7 @@ impl AgentDirectory {
         Ok(key)
     }
 
-    /// The agent's own certificate with its key.
+    /// Reads the agent's certificate and key.
     pub fn credential(&self, maker: &dyn KeyMaker) -> Result<ServerCredential, AgentDirectoryError> {
         let missing = || AgentDirectoryError::PartMissing { path: self.root.clone() };
         let key = self.key(maker)?.ok_or_else(missing)?;
@@ -218,7 +207,7 @@ impl AgentDirectory {
         Ok(ServerCredential { key, chain_pem })
     }
 
-    /// Keeps the agent's next certificate.
+    /// Saves the agent's new certificate.
     pub fn keep_certificate(&self, chain_pem: &str) -> Result<(), AgentDirectoryError> {
         let written = self.keys.write(KeySlot::AgentCertificate, chain_pem.as_bytes());
         written.map_err(|source| self.bad_store(source))

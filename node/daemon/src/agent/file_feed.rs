@@ -1,4 +1,5 @@
-//! The leaves of the files that an agent keeps: those that it serves on its port too, by the right of a token on this host.
+//! Supplies the leaves that an agent writes to certificate files. They come from the same cache that serves the agent's
+//! API, and are authorized by a token in a file on this host.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,49 +17,49 @@ use super::{
 };
 use crate::server::issuance::service::IssueError;
 
-/// How long the servers may take to tell the bundle after a start, and what a token may do.
+/// Timeout for receiving the trust bundle after startup, and for receiving a token's permissions.
 const TOLD_WITHIN: Duration = Duration::from_secs(10);
-/// The longest pause between two looks. Each says that the leaf and the token are still in use.
+/// Maximum interval between checks. Each check marks the leaf and the token as still in use.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
-/// A secret has 36 characters. The rest allows for UTF-16 and blank lines.
+/// Size limit of a token file. A secret has 36 characters; the rest allows for UTF-16 and blank lines.
 const TOKEN_BYTES_MAX: usize = 4096;
 
-/// Why there is no leaf for the files.
+/// The reason why no leaf is available for the certificate files.
 #[derive(Debug, thiserror::Error)]
 pub enum FileFeedError {
     #[error("{0}")]
     NotFresh(String),
     #[error("cannot read the token in {}", .0.display())]
     NotRead(PathBuf, #[source] io::Error),
-    #[error("{} holds no token: write the SecretID of one into it", .0.display())]
+    #[error("{} does not contain a token; write a token's SecretID to it", .0.display())]
     NoToken(PathBuf),
-    #[error("what the token in {} may do is not known", .0.display())]
+    #[error("cannot determine the permissions of the token in {}", .0.display())]
     Unknown(PathBuf, #[source] UnknownError),
-    #[error("the token in {} may not be {}: it lacks service:write for it", .0.display(), .1)]
+    #[error("the token in {} cannot get a certificate for {}: it lacks service:write for that service", .0.display(), .1)]
     NotEntitled(PathBuf, Name),
     #[error(transparent)]
     Issue(#[from] IssueError),
 }
 
-/// The leaf of one service, and the roots.
+/// A feed of one service's leaf and the trust bundle.
 pub struct FileFeed {
     pub service: Name,
     pub token_file: PathBuf,
     pub followed: Arc<Followed>,
     pub leaves: Arc<LeafCache>,
-    /// What was given last.
+    /// The serial number and the roots that were last returned.
     pub given: Option<(Serial, Vec<Der>)>,
 }
 
 impl FileFeed {
-    /// The secret of the token. It is read each time: whoever replaces the token replaces the file.
+    /// Reads the token's secret. The file is read on every call, so that replacing the file replaces the token.
     fn secret(&self) -> Result<Uuid, FileFeedError> {
         let text = read_text_blocking(&self.token_file, TOKEN_BYTES_MAX);
         let text = text.map_err(|error| FileFeedError::NotRead(self.token_file.clone(), error))?;
         Uuid::try_parse(text.trim()).map_err(|_| FileFeedError::NoToken(self.token_file.clone()))
     }
 
-    /// The roots, once a server has told them since this agent started.
+    /// Returns the roots, waiting until a server has sent them since this agent started.
     async fn roots(&self) -> Result<Vec<Der>, FileFeedError> {
         let mut bundles = self.followed.bundles();
         let deadline = Instant::now() + TOLD_WITHIN;
@@ -104,13 +105,14 @@ impl LeafFeed for FileFeed {
             tokio::select! {
                 () = self.leaves.wait_newer(rights.accessor, &service, leaf.index, deadline) => {}
                 () = self.followed.rights_change(secret) => {}
-                // Whether it came or the time is over: it is looked again.
+                // Check again after either a change or the timeout.
                 changed = timeout(LOOK_AGAIN, bundles.changed()) => drop(changed),
             }
         }
     }
 
-    /// The agent serves others beside, and its files are tried again whatever was wrong.
+    /// Treats every error as transient. The agent has other clients to serve, so it keeps running and retries the
+    /// files.
     fn passes(_error: &FileFeedError) -> bool {
         true
     }

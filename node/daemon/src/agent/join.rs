@@ -1,5 +1,6 @@
-//! An agent's first contact: it trusts the pinned server CA and nothing else, shows its token, and keeps what it is answered. Every step
-//! may be repeated: the key is kept from the first try on, and the same token with the same key is answered again.
+//! Joins an agent to a datacenter. The agent trusts only the pinned server CA, presents its join token, and saves the
+//! response. Every step is idempotent: the key is saved before the first attempt, and the servers accept the same token
+//! again with the same key.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,45 +28,40 @@ use crate::server::{
     grpc_client::within,
 };
 
-/// How long one server may take to answer.
+/// Timeout of the join request to one server.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
-/// A join failed.
+/// An error while joining an agent.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentJoinError {
-    /// A server refused for good.
+    /// A server rejected the join permanently.
     #[error("the server {address} refused the join: {reason}")]
     Refused {
-        /// Who.
         address: String,
-        /// Why.
         reason: String,
     },
-    /// No server answered.
-    #[error("no server answered the join; tried were {tried}; the same command may be repeated")]
+    /// No server responded.
+    #[error("no server responded to the join request; tried {tried}; it is safe to run the same command again")]
     Unreachable {
-        /// Each with what happened.
+        /// The address and error of each server that was tried.
         tried: String,
     },
-    /// A server was reachable, and its certificate was rejected.
+    /// A server was reachable, but its certificate was rejected.
     #[error("no server could be verified: {tried}")]
     Untrusted {
         /// The address and error of each server that was tried.
         tried: String,
     },
-    /// A server answered what cannot be.
-    #[error("the server {address} answered the join with a wrong {what}")]
+    /// A server returned an invalid response.
+    #[error("the join response from the server {address} contains an invalid {what}")]
     BadAnswer {
-        /// Who.
         address: String,
-        /// What is wrong.
+        /// The invalid part of the response, and what is wrong with it.
         what: &'static str,
     },
-    /// The agent's own directory.
     #[error(transparent)]
     Directory(#[from] AgentDirectoryError),
-    /// The agent's own key.
-    #[error("the agent's own key cannot be used: {0}")]
+    #[error("the agent's private key cannot be used: {0}")]
     Key(String),
 }
 
@@ -79,7 +75,7 @@ impl From<FirstContactError> for AgentJoinError {
     }
 }
 
-/// Joins with the token, keeps the certificate, and answers who the agent is and where its servers are.
+/// Joins with the token and saves the certificate. Returns the agent's identity and its servers.
 pub async fn join(
     token: &AgentTokenText,
     directory: &AgentDirectory,
@@ -107,17 +103,18 @@ pub async fn join(
     let (address, answer) = joined.await?;
     let bad = |what| AgentJoinError::BadAnswer { address: address.clone(), what };
     let contacts = contacts(&answer);
-    // The pinned root has vouched for the server that answered; it may be a retired one.
+    // The response need not contain the pinned root: that root authenticated the server, but may have been retired
+    // since.
     if contacts.server_roots.is_empty() {
-        return Err(bad("server CA: it has no root"));
+        return Err(bad("server CA: it has no roots"));
     }
-    let chain = own_chain(&answer, &key, maker)?.ok_or_else(|| bad("certificate: it is not of this agent's key"))?;
+    let chain = own_chain(&answer, &key, maker)?.ok_or_else(|| bad("certificate: it does not match this agent's key"))?;
     directory.keep_certificate(&chain)?;
     directory.keep(&identity, &contacts)?;
     Ok((identity, contacts))
 }
 
-/// The request for the agent's own certificate.
+/// Builds the CSR for the agent's client certificate.
 pub(super) fn own_request(
     identity: &AgentIdentity,
     key: &SecretKey,
@@ -128,7 +125,7 @@ pub(super) fn own_request(
     build_csr(&*signer, &RequestedName::Leaf(&identity.spiffe())).map_err(|error| bad(&error))
 }
 
-/// What the agent shows of an answer; `None` if it is not of its key.
+/// Returns the certificate chain from a response as PEM, or `None` if the certificate does not match the agent's key.
 pub(super) fn own_chain(
     answer: &OwnCertificate,
     key: &SecretKey,
@@ -142,7 +139,7 @@ pub(super) fn own_chain(
     Ok(is_own.then(|| pem::encode_certificates(all.iter())))
 }
 
-/// Where the servers are, as one of them told.
+/// Extracts the servers' addresses and roots from a response.
 pub(super) fn contacts(answer: &OwnCertificate) -> Contacts {
     let server_roots = answer.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
     Contacts { servers: answer.servers.clone(), server_roots }

@@ -1,5 +1,6 @@
-//! Leaves that are kept for local clients, by token and service: renewed at about half life, bounded, least recently used
-//! first out. A leaf that has ended or whose root left the bundle is never served, nor is one token's leaf to another.
+//! A bounded LRU cache of leaves for local clients, keyed by token and service. Leaves are renewed at about half of
+//! their lifetime. The cache never serves an expired leaf, a leaf whose root was removed from the trust bundle, or one
+//! token's leaf to another token.
 
 use std::{
     collections::BTreeMap,
@@ -29,47 +30,47 @@ use super::{
 };
 use crate::server::issuance::service::IssueError;
 
-/// The most leaves that one server keeps: about 4 KiB each, so 40 MiB.
+/// Maximum number of cached leaves. At about 4 KiB each, they take 40 MiB.
 pub const LEAVES_MAX: usize = 10_000;
-/// How many renewals are in flight: a herd that came together is renewed in small groups.
+/// Maximum number of concurrent renewals. Leaves that become due together are renewed a few at a time.
 const RENEWALS_AT_ONCE: usize = 8;
-/// A leaf that nobody asked for in this time is not renewed any more: as Consul's agents.
+/// A leaf that has not been requested for this long is no longer renewed, as in Consul's agents.
 const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
-/// The longest pause between two looks at what is due: no new leaf is due sooner, and the log's time may jump.
+/// Maximum interval between checks for due renewals. No new leaf is due sooner, and cluster time may jump.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// The least time to the next renewal of a leaf, by whichever clock, unless a server tells otherwise.
+/// Minimum time before a new leaf is renewed, regardless of clock skew, unless a server requests an earlier renewal.
 const RENEWED_AFTER: Duration = Duration::from_secs(60);
-/// The shortest pause between two looks: a failing renewal must not spin.
+/// Minimum interval between checks, so that a failing renewal does not cause a busy loop.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The first pause after a failed renewal; it doubles with each further one.
+/// Initial backoff after a failed renewal. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// The longest pause after a failed renewal.
+/// Maximum backoff after a failed renewal.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Whose leaf, for which service.
+/// The cache key: the requesting token and the service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LeafKey {
     token: AccessorId,
     service: Name,
 }
 
-/// One kept leaf, or the place of one that is being fetched.
+/// A cache entry. It holds a leaf, or is empty while the first leaf is being fetched.
 struct Slot {
     leaf: watch::Sender<Option<Arc<KeptLeaf>>>,
-    /// Held while a leaf is fetched: others wait for its result.
+    /// Held while a leaf is being fetched, so that concurrent requests wait for the same result.
     fetching: tokio::sync::Mutex<()>,
     plan: Mutex<Plan>,
 }
 
-/// When a leaf is looked after next.
+/// The renewal schedule of a cached leaf.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     renew_at: Timestamp,
-    /// Where in the window of its renewal a leaf is renewed.
+    /// A random byte that selects the point in the renewal window.
     spread: u8,
     failures: u32,
     used_at: Timestamp,
-    /// The time within which a server has told to renew it.
+    /// The window within which a server has requested an early renewal.
     told: Option<Duration>,
 }
 
@@ -80,33 +81,30 @@ struct Kept {
     uses: u64,
 }
 
-/// A leaf from the cache.
+/// The result of a cache lookup.
 #[derive(Clone, Debug)]
 pub struct Served {
-    /// The leaf.
     pub leaf: Arc<KeptLeaf>,
-    /// Whether it was here already; else it was fetched for this request.
+    /// Whether the leaf was already cached, rather than fetched for this request.
     pub is_hit: bool,
 }
 
-/// A leaf in the cache, for whoever looks at it.
+/// A cached leaf and its renewal status, for inspection.
 #[derive(Clone, Debug)]
 pub struct Listed {
-    /// Its service.
     pub service: Name,
-    /// Whose it is.
+    /// The token that the leaf was issued to.
     pub token: AccessorId,
-    /// The leaf.
     pub leaf: Arc<KeptLeaf>,
-    /// When it is renewed.
+    /// The time of the next renewal.
     pub renew_at: Timestamp,
-    /// How often that has failed since.
+    /// The number of consecutive failed renewals.
     pub failures: u32,
-    /// Whether that is because a server has told so.
+    /// Whether a server has requested an early renewal.
     pub is_told: bool,
 }
 
-/// The leaves that one server keeps for local clients.
+/// The leaves that an agent or a server caches for local clients.
 pub struct LeafCache {
     source: Arc<dyn LeafSource>,
     kept: Mutex<Kept>,
@@ -115,22 +113,23 @@ pub struct LeafCache {
     metrics: Arc<Metrics>,
 }
 
-/// When a leaf that has come just now is renewed, spread by a random byte.
+/// Returns the renewal time of a leaf that has just been issued. `spread` is a random byte that adds jitter.
 pub fn renewal_of(not_before: Timestamp, not_after: Timestamp, now: Timestamp, spread: u8) -> Timestamp {
     let in_time = renew_at(not_before, not_after, &[spread]);
-    // By a clock that is far ahead a new leaf is due at once: what is left of its life counts, and it is not renewed again and again.
+    // If the clock is far ahead, a new leaf is due immediately. Use its remaining lifetime instead, to avoid a renewal
+    // loop.
     let soonest = now.plus(RENEWED_AFTER.min(not_after.since(now) / 2));
     let by_the_rest = || renew_at(now.minus(BACKDATING), not_after, &[spread]).max(soonest);
     if in_time >= soonest { in_time } else { by_the_rest() }
 }
 
 impl LeafCache {
-    /// An empty cache.
     pub fn new(source: Arc<dyn LeafSource>, metrics: Arc<Metrics>) -> Self {
         Self { source, kept: Mutex::default(), woken: Notify::new(), log_limiter: LogLimiter::default(), metrics }
     }
 
-    /// The leaf of a token for a service. The caller has checked, on the state of this moment, that the token may be it.
+    /// Returns a token's leaf for a service, and has one issued if necessary. The caller must have checked against the
+    /// current state that the token is authorized for the service.
     pub async fn leaf(&self, token: AccessorId, service: &Name) -> Result<Served, IssueError> {
         let key = LeafKey { token, service: service.clone() };
         let slot = self.slot(&key);
@@ -151,21 +150,21 @@ impl LeafCache {
         }
     }
 
-    /// Waits until the leaf of a token for a service is newer than `index`, or until the deadline.
+    /// Waits until a token's leaf for a service is newer than `index`, or until the deadline.
     pub async fn wait_newer(&self, token: AccessorId, service: &Name, index: u64, deadline: Instant) {
         let slot = self.slot(&LeafKey { token, service: service.clone() });
         let mut leaf = slot.leaf.subscribe();
         let newer = leaf.wait_for(|leaf| leaf.as_ref().is_none_or(|leaf| leaf.index > index));
-        // Whether it came, or went, or the deadline came: the caller looks again.
+        // The caller checks again whether the leaf was renewed, the leaf was evicted, or the deadline passed.
         drop(timeout_at(deadline, newer).await);
     }
 
-    /// The roots have changed: what has to move is looked for at once.
+    /// Wakes the renewal loop, so that it immediately finds the leaves that a change of roots has made due.
     pub fn look_again(&self) {
         self.woken.notify_one();
     }
 
-    /// The kept leaves, by service and token.
+    /// Lists the cached leaves with their service and token.
     pub fn list(&self) -> Vec<Listed> {
         let now = self.source.now();
         let listed = self.all().into_iter().filter_map(|(key, slot)| {
@@ -177,41 +176,40 @@ impl LeafCache {
         listed.collect()
     }
 
-    /// How many leaves are kept.
+    /// Returns the number of cached leaves.
     pub fn len(&self) -> usize {
         self.lock().slots.len()
     }
 
-    /// Whether none is kept.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Shows how many leaves are kept, and when the next is renewed.
+    /// Updates the metrics for the number of cached leaves and the time of the next renewal.
     pub fn show(&self) {
         let now = self.source.now();
         let due: Vec<Timestamp> = self.all().iter().filter_map(|(_, slot)| self.due_at(slot, now)).collect();
         self.metrics.show_leaves(due.len(), due.into_iter().min());
     }
 
-    /// Renews what is due, until the future is dropped.
+    /// Renews leaves as they become due, until the future is dropped.
     pub async fn keep_fresh(&self) {
         loop {
             self.plan_what_is_told();
             let due = self.due();
             let renewals = stream::iter(due).map(|(key, slot)| async move { self.renew(&key, &slot).await });
             renewals.for_each_concurrent(RENEWALS_AT_ONCE, |renewal| renewal).await;
-            // An error means that the pause is over.
+            // A timeout only means that the next check is due.
             drop(timeout(self.pause(), self.woken.notified()).await);
         }
     }
 
-    /// What a server has told to renew is renewed in the time that it gave, each leaf at a moment of its own.
+    /// Schedules the early renewals that a server has requested, each at a random time within the requested window.
     fn plan_what_is_told(&self) {
         let now = self.source.now();
         for (_, slot) in self.all() {
             let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
-            // Once more only if there is less time now: it would be put off again and again.
+            // Reschedule only if the window has shrunk. Otherwise the renewal would be postponed repeatedly.
             if let Some(within) = within.filter(|within| slot.plan(now).told.is_none_or(|told| *within < told)) {
                 let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
                 slot.change_plan(|plan| (plan.told, plan.renew_at) = (Some(within), plan.renew_at.min(at)));
@@ -219,14 +217,14 @@ impl LeafCache {
         }
     }
 
-    /// What has to be looked after now.
+    /// Returns the entries that are due for renewal.
     fn due(&self) -> Vec<(LeafKey, Arc<Slot>)> {
         let now = self.source.now();
         let slots = self.all();
         slots.into_iter().filter(|(_, slot)| self.due_at(slot, now).is_some_and(|due| due <= now)).collect()
     }
 
-    /// When a slot is looked after next; `None`: its first leaf is being fetched.
+    /// Returns the time at which an entry is due for renewal, or `None` while its first leaf is being fetched.
     fn due_at(&self, slot: &Slot, now: Timestamp) -> Option<Timestamp> {
         let leaf = slot.leaf.borrow().clone()?;
         let plan = slot.plan(now);
@@ -266,7 +264,7 @@ impl LeafCache {
             Err(error) => {
                 self.metrics.count_renewal(RenewalOutcome::Failed);
                 if let Some(suppressed) = self.log_limiter.admit("renewal") {
-                    log::warn!(service = %key.service, token = %key.token, suppressed, "a leaf could not be renewed: {error}");
+                    log::warn!(service = %key.service, token = %key.token, suppressed, "cannot renew a leaf certificate: {error}");
                 }
                 slot.postpone(now, self.source.spread());
             }
@@ -284,7 +282,7 @@ impl LeafCache {
         leaf
     }
 
-    /// The slot's leaf, if it may be served now.
+    /// Returns the entry's leaf if it is currently valid and trusted.
     fn servable(&self, slot: &Slot) -> Option<Arc<KeptLeaf>> {
         let leaf = slot.leaf.borrow().clone()?;
         let now = self.source.now();
@@ -298,7 +296,8 @@ impl LeafCache {
         Served { leaf, is_hit: true }
     }
 
-    /// The slot of a key, as the one that was used last; the one that was not used for longest makes room.
+    /// Returns the entry for a key and marks it as most recently used. Evicts the least recently used entry if the
+    /// cache is full.
     fn slot(&self, key: &LeafKey) -> Arc<Slot> {
         let now = self.source.now();
         let mut kept = self.lock();
@@ -324,7 +323,7 @@ impl LeafCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Kept> {
-        // A panic in between leaves at worst a slot out of the order of use.
+        // Poisoning is harmless: at worst, a panic leaves an entry out of the LRU order.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -350,19 +349,19 @@ impl Kept {
     fn forget(&mut self, key: &LeafKey) {
         if let Some((used, slot)) = self.slots.remove(key) {
             self.by_use.remove(&used);
-            // Whoever waits for a newer one looks again and finds out why there is none.
+            // Wake the clients that wait for a newer leaf, so that they retry and get the actual error.
             slot.leaf.send_replace(None);
         }
     }
 }
 
 impl Plan {
-    /// The latest time at which the leaf may be renewed, whatever the clock showed when that was planned.
+    /// Returns the latest acceptable renewal time, regardless of what the clock showed when the renewal was scheduled.
     fn latest(&self, leaf: &KeptLeaf, now: Timestamp) -> Option<Timestamp> {
         let in_time = renew_at(leaf.not_before, leaf.not_after, &[self.spread]);
         let after_failure = (self.failures > 0).then(|| now.plus(BACKOFF_MAX));
         let as_told = self.told.map(|within| now.plus(within));
-        // A leaf of a few minutes would be due again at once, see `keep`.
+        // A leaf with a lifetime of a few minutes would be due again immediately. See [`renewal_of`].
         let is_long = in_time >= leaf.not_before.plus(BACKDATING + RENEWED_AFTER);
         [(is_long && now < in_time).then_some(in_time), after_failure, as_told].into_iter().flatten().min()
     }
@@ -374,7 +373,8 @@ impl Slot {
         Self { leaf: watch::Sender::new(None), fetching: tokio::sync::Mutex::default(), plan: Mutex::new(plan) }
     }
 
-    /// The plan. A clock that was ahead for a while when it was made does not put the renewal off.
+    /// Returns the renewal schedule. It is corrected so that a clock that was temporarily ahead does not delay the
+    /// renewal.
     fn plan(&self, now: Timestamp) -> Plan {
         let leaf = self.leaf.borrow().clone();
         let mut plan = self.plan.lock().unwrap_or_else(PoisonError::into_inner);
@@ -387,7 +387,7 @@ impl Slot {
         change(&mut self.plan.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// After a failure: later, doubled each time, and spread over half of the pause.
+    /// Postpones the renewal after a failure, with exponential backoff and jitter over half of the delay.
     fn postpone(&self, now: Timestamp, spread: u8) {
         self.change_plan(|plan| {
             let pause = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(plan.failures);

@@ -1,4 +1,5 @@
-//! Where kept leaves come from: a key made here, a CSR, the issuing desk of this server.
+//! The source of cached leaves. On a server, it generates a key and a CSR locally and calls the server's own issuance
+//! service.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,41 +22,37 @@ use crate::server::{
     issuance::service::{DnsNames, Granted, IssueError, IssueRequest, Issued},
 };
 
-/// The kind of the keys of kept leaves, whatever the CA's own: as Consul's agents, and every proxy takes it.
+/// The key type of cached leaves, regardless of the CA's key type. Consul's agents use it, and every proxy supports it.
 const LEAF_KEY_KIND: KeyKind = KeyKind::EcP256;
 
-/// In what time a leaf is renewed that is revoked, or whose service has other DNS names: each at a moment of its own.
+/// The window for renewing a leaf that was revoked or whose service's DNS names have changed. Each leaf is renewed at a
+/// random time within it.
 const REPLACED_WITHIN: Duration = Duration::from_secs(10);
 
-/// A leaf with its key.
+/// A cached leaf certificate with its private key.
 #[derive(Debug)]
 pub struct KeptLeaf {
-    /// The leaf.
     pub certificate: Der,
-    /// What is served after it.
+    /// The chain that is served after the leaf.
     pub chain: Vec<Der>,
-    /// Its serial.
     pub serial: Serial,
-    /// The name in it.
+    /// The identity in the certificate.
     pub identity: Arc<Identity>,
-    /// Its first second.
     pub not_before: Timestamp,
-    /// Its last second.
     pub not_after: Timestamp,
-    /// The issuer that signed it.
+    /// The ID of the issuer that signed the leaf.
     pub issuer: KeyId,
-    /// The root above that.
+    /// The ID of that issuer's root.
     pub root: KeyId,
-    /// The revision that recorded it.
+    /// The revision at which the issuance was recorded.
     pub index: u64,
-    /// The revision up to which changes of its service's DNS names are in it.
+    /// The leaf reflects all changes to its service's DNS names up to this revision.
     pub named_at: Revision,
-    /// Its private key.
     pub key: SecretKey,
 }
 
 impl KeptLeaf {
-    /// The service that it is for.
+    /// Returns the service that the leaf identifies.
     pub fn service(&self) -> Option<&Name> {
         match &*self.identity {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
@@ -63,8 +60,8 @@ impl KeptLeaf {
         }
     }
 
-    /// In what time it is to be renewed: because it is revoked, because the DNS names of its service changed at `renamed`, or because its
-    /// issuer is `leaving`.
+    /// Returns the window for an early renewal. One is needed if the leaf is revoked, if its service's DNS names
+    /// changed at `renamed`, or if its issuer is being retired (`leaving`).
     pub(super) fn renew_within(
         &self,
         is_revoked: bool,
@@ -76,43 +73,43 @@ impl KeptLeaf {
     }
 }
 
-/// How an issuer stands in the bundle.
+/// The status of a leaf's root and issuer in the trust bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RootStanding {
-    /// Its root is the active one.
+    /// The leaf's root is the active root.
     Active,
-    /// Its root is in the bundle, but leaves are not issued under it any more: the root is not the active one, or the issuer is revoked.
+    /// The leaf's root is still in the trust bundle, but the root is no longer active or the issuer is revoked.
     Leaving,
-    /// Verifiers refuse the leaf: its root has left the bundle, its issuer is unknown, or its namespace is deleted.
+    /// Verifiers reject the leaf: its root was removed from the trust bundle, its issuer is unknown, or its namespace
+    /// was deleted.
     Gone,
 }
 
-/// What the cache needs: leaves, and the facts by which it keeps or drops them.
+/// The backend of the leaf cache. It issues leaves and provides the facts that decide their renewal or eviction.
 pub trait LeafSource: Send + Sync {
-    /// Has a leaf issued for a service, by the right of a token.
+    /// Issues a leaf for a service on behalf of a token.
     fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<KeptLeaf, IssueError>>;
 
-    /// Whether a token still may be the service.
+    /// Returns whether a token is still authorized to get certificates for the service.
     fn entitled(&self, token: AccessorId, service: &Name) -> bool;
 
-    /// How the root of a leaf stands.
+    /// Returns the status of a leaf's root and issuer.
     fn standing(&self, leaf: &KeptLeaf) -> RootStanding;
 
-    /// In what time it is to be renewed, although it has not ended; `None`: nothing was said of it.
+    /// Returns the window within which a leaf must be renewed early, or `None` if it needs no early renewal.
     fn renew_within(&self, leaf: &KeptLeaf) -> Option<Duration>;
 
-    /// The log's time.
+    /// Returns the current time: cluster time on a server, and the host's clock on an agent.
     fn now(&self) -> Timestamp;
 
-    /// A random byte, to spread renewals.
+    /// Returns a random byte that adds jitter to renewals.
     fn spread(&self) -> u8;
 }
 
-/// Leaves from this server's own desk.
+/// A leaf source that uses this server's own issuance service.
 pub struct DeskSource(Arc<Context>);
 
 impl DeskSource {
-    /// The source of a server.
     pub fn new(context: Arc<Context>) -> Self {
         Self(context)
     }
@@ -125,7 +122,7 @@ impl DeskSource {
         let signer = self.0.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(identity)));
         let csr = csr.map_err(|error| unavailable(&error))?.as_bytes().to_vec();
-        // The slot parts the leaves of different tokens: none supersedes another's.
+        // A separate slot per token prevents one token's leaf from superseding another's.
         let (keeper, slot) = (Keeper::Server(own.node), Some(token.accessor.to_string()));
         Ok((
             key,

@@ -8,10 +8,11 @@ use std::{
 
 use tokio::time::Instant;
 
-/// The shortest time between two log lines with the same reason.
+/// Minimum interval between two log lines with the same reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// For each reason, the time of the last line and the number of lines suppressed since. Reasons are constants, which bounds the map.
+/// A per-reason rate limiter for log lines. It stores the time of the last line and the number of lines suppressed
+/// since. Reasons are constants, so the map is bounded.
 #[derive(Debug, Default)]
 pub struct LogLimiter(Mutex<BTreeMap<&'static str, (Instant, u64)>>);
 

@@ -1,4 +1,4 @@
-//! Checks before a start whether the servers still accept an agent's key.
+//! Checks at startup whether the servers still accept an agent's key.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,10 +19,10 @@ use tonic::{Code, Status};
 use super::data_directory::Contacts;
 use crate::server::grpc_client::connect;
 
-/// The longest time by which unreachable servers delay the start.
+/// Timeout of the probe, which limits how long unreachable servers delay startup.
 const PROBE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Whether at least one server rejects the key and none accepts it. An unreachable server counts as neither.
+/// Returns `true` if at least one server rejects the agent's key and none accepts it. Unreachable servers are ignored.
 pub async fn is_rejected(
     contacts: &Contacts,
     identity: &Arc<ServerIdentity>,
@@ -50,7 +50,7 @@ pub async fn is_rejected(
         match response {
             Ok(Ok(_)) => return false,
             Ok(Err(status)) if status.code() == Code::PermissionDenied => is_rejected = true,
-            // The running agent retries these servers and reports their errors.
+            // Once running, the agent retries these servers and reports their errors.
             Ok(Err(_)) | Err(_) => {}
         }
     }

@@ -1,4 +1,5 @@
-//! Leaves of an agent: a key made here, a request that a server signs and records, an answer that is verified before it is kept.
+//! The leaf source of an agent. The agent generates the key, a server signs and records the certificate, and the agent
+//! verifies the response before caching it.
 
 use std::{
     collections::BTreeSet,
@@ -46,17 +47,17 @@ use crate::server::{
     issuance::service::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
 };
 
-/// The kind of the keys of leaves, whatever the CA's own: as Consul's agents, and every proxy takes it.
+/// The key type of leaves, regardless of the CA's key type. Consul's agents use it, and every proxy supports it.
 const LEAF_KEY_KIND: KeyKind = KeyKind::EcP256;
-/// How long a server may take to sign and record a leaf.
+/// Timeout for a server to sign and record a leaf.
 const SIGNED_WITHIN: Duration = Duration::from_secs(10);
-/// How long a request waits for a server while none is reached.
+/// Maximum time that a request waits for a server connection.
 const REACHED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The most issuers' certificates that leaves share: each server has one, and a new one now and then.
+/// Maximum number of interned issuer certificates. Each server has one issuer and replaces it periodically.
 const ISSUERS_MAX: usize = 64;
 
-/// Leaves from the servers.
+/// A leaf source that requests certificates from the servers.
 pub struct AgentSource {
     pub identity: AgentIdentity,
     pub followed: Arc<Followed>,
@@ -71,7 +72,8 @@ pub struct AgentSource {
 impl AgentSource {
     async fn sign(&self, token: AccessorId, service: &Name) -> Result<KeptLeaf, IssueError> {
         let (secret, rights) = self.followed.of_accessor(token).ok_or_else(IssueError::token_not_found)?;
-        // Each try would be recorded, and none could be used.
+        // With a slow clock, every attempt would be recorded in the issuance log, but no certificate would be valid
+        // here.
         self.followed.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
         let own = &self.identity;
         let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
@@ -83,7 +85,7 @@ impl AgentSource {
         let signer = self.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
         let csr = csr.map_err(|error| unavailable(&error))?;
-        // The slot parts the leaves of different tokens: none supersedes another's.
+        // A separate slot per token prevents one token's leaf from superseding another's.
         let request = SignRequest { csr: csr.as_bytes().to_vec().into(), slot: token.to_string() };
         let secret = MetadataValue::try_from(secret.to_string()).map_err(|error| unavailable(&error))?;
         let signed = self.ask(&request, &secret).await?;
@@ -97,8 +99,8 @@ impl AgentSource {
 
     async fn ask(&self, request: &SignRequest, secret: &MetadataValue<Ascii>) -> Result<SignResponse, IssueError> {
         let connection = self.link.connection(REACHED_WITHIN).await.ok_or_else(|| {
-            let trouble = self.followed.heard().trouble.unwrap_or_else(|| "they are silent".into());
-            IssueError::Unavailable(format!("no server is reached that could sign a leaf: {trouble}"))
+            let trouble = self.followed.heard().trouble.unwrap_or_else(|| "no server has responded".into());
+            IssueError::Unavailable(format!("no server is reachable to sign the certificate: {trouble}"))
         })?;
         let send = |channel| {
             within(SIGNED_WITHIN, request.clone(), |mut request: Request<SignRequest>| {
@@ -126,7 +128,7 @@ impl AgentSource {
         }
     }
 
-    /// The one copy of an issuer's certificate: thousands of leaves have the same.
+    /// Interns an issuer certificate, because thousands of leaves share the same one.
     fn shared(&self, der: Der) -> Der {
         let mut issuers = self.issuers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = issuers.get(&der) {
@@ -139,7 +141,8 @@ impl AgentSource {
         der
     }
 
-    /// What a server signed is what was asked for, and leads to a root of the bundle; or it is not kept.
+    /// Verifies that a signed certificate matches the request and chains to a root in the trust bundle. Otherwise it is
+    /// not cached.
     fn verified(
         &self,
         signed: SignResponse,
@@ -147,27 +150,27 @@ impl AgentSource {
         key: SecretKey,
         public_key: carrack_authority::id::Digest,
     ) -> Result<KeptLeaf, IssueError> {
-        let wrong = |what: String| IssueError::Unavailable(format!("what a server signed is not kept: {what}"));
+        let wrong = |what: String| IssueError::Unavailable(format!("the agent discarded the certificate that a server signed: {what}"));
         let facts = CertificateFacts::read(&signed.certificate).map_err(|error| wrong(chain_of(&error)))?;
         if facts.public_key.digest() != public_key {
-            return Err(wrong("it is not of this agent's key".into()));
+            return Err(wrong("it does not match the key that this agent generated".into()));
         }
         if !self.followed.has_begun(facts.not_before) {
-            return Err(wrong(self.followed.slow_clock().unwrap_or_else(|| "it has only just begun".into())));
+            return Err(wrong(self.followed.slow_clock().unwrap_or_else(|| "it was not yet valid when it arrived".into())));
         }
-        let bundle = self.followed.bundle().ok_or_else(|| wrong("no bundle is here".into()))?;
+        let bundle = self.followed.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
         let anchors: Vec<&[u8]> = bundle.anchors().into_iter().map(Der::as_bytes).collect();
         let chain: Vec<&[u8]> = signed.chain.iter().map(|der| &**der).collect();
         let verify = |usage| verify_chain(&signed.certificate, &chain, &anchors, self.now(), usage);
         let named = verify(Usage::Client).and_then(|_| verify(Usage::Server));
         let named = named.map_err(|error| wrong(chain_of(&error)))?;
         if named != *id {
-            return Err(wrong(format!("it names `{named}`")));
+            return Err(wrong(format!("it has the wrong identity `{named}`")));
         }
         let above = signed.chain.first().and_then(|issuer| CertificateFacts::read(issuer).ok());
         let signed_by = above.and_then(|above| Some((above.public_key.id, above.authority_key_id?)));
         let (issuer, root) =
-            signed_by.ok_or_else(|| wrong("its issuer does not come with it, or does not name its root".into()))?;
+            signed_by.ok_or_else(|| wrong("its issuer certificate is missing or has no authority key identifier".into()))?;
         Ok(KeptLeaf {
             certificate: Der::from(&*signed.certificate),
             chain: signed.chain.iter().map(|der| self.shared(Der::from(&**der))).collect(),
@@ -178,7 +181,7 @@ impl AgentSource {
             issuer,
             root,
             index: signed.revision,
-            // A server of the release before says nothing of it.
+            // Servers of older releases do not send `named_at`.
             named_at: Revision(if signed.named_at == 0 { signed.revision } else { signed.named_at }),
             key,
         })
@@ -226,12 +229,12 @@ impl LeafSource for AgentSource {
     }
 }
 
-/// The code for programs that came with a refusal.
+/// Returns the machine-readable error code of a gRPC status.
 fn code_of(status: &Status) -> Option<&str> {
     status.metadata().get(ERROR_CODE)?.to_str().ok()
 }
 
-/// A server's refusal, as its desk said it.
+/// Converts a server's gRPC status back to the error of its issuance service.
 fn of_status(status: &Status) -> IssueError {
     let text = status.message().to_owned();
     match status.code() {
@@ -246,7 +249,7 @@ fn of_status(status: &Status) -> IssueError {
         Code::FailedPrecondition => IssueError::Halted,
         Code::Unavailable if code_of(status) == Some(HALT_UNKNOWN) => IssueError::HaltUnknown(text),
         Code::Unavailable if code_of(status) == Some(NO_ROOM) => IssueError::NoRoom(text),
-        _ => IssueError::Unavailable(format!("a server did not sign: {}", reason(status))),
+        _ => IssueError::Unavailable(format!("the server failed to sign the certificate: {}", reason(status))),
     }
 }
 

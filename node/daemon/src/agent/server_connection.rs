@@ -1,5 +1,6 @@
-//! An agent's one connection to a server: it follows the bundle and the tokens on one stream, has leaves signed beside it, and goes to
-//! another server when this one is silent, stops, has lost its leader, or cannot sign.
+//! The agent's single connection to a server. One stream carries updates to the trust bundle and the tokens, and
+//! signing requests share the connection. The agent switches servers if the current one stops responding, shuts down,
+//! loses its leader, or cannot sign.
 
 mod failover;
 
@@ -63,30 +64,32 @@ use super::{
 };
 use crate::server::grpc_client::{connect, reason, within};
 
-/// A stream on which nothing came for this long is cut off somewhere: three times the servers' sign of life.
+/// A stream that delivers no message for this long is considered broken. This is three times the servers' heartbeat
+/// interval.
 const SILENT_MAX: Duration = Duration::from_secs(10);
-/// How often the connection is probed, and how long the server has to answer.
+/// The HTTP/2 keep-alive interval, and the timeout for each ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// How long a server may take to open the stream.
+/// Timeout for opening the stream.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
-/// The first pause after every server was tried in vain; it doubles.
+/// Initial backoff after all servers have failed. It doubles with each round.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The longest such pause: when a server is back, agents are, this soon.
+/// Maximum backoff. Agents reconnect within this time after a server recovers.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// Questions on their way to the server.
+/// Capacity of the queue of requests to the server.
 const ASKS_MAX: usize = 64;
-/// The number of the bundle on every stream.
+/// The subscription number of the trust bundle on every stream.
 const BUNDLE: u32 = 1;
-/// The longest message of a server: the intentions of the largest destination and those of every destination, twice each while a
-/// secondary reads them anew. The rights of a token with as many policies as it may have are shorter.
+/// Size limit of a message from a server. The largest one holds the intentions of the largest destination plus the
+/// wildcard intentions, each twice while a secondary datacenter resynchronizes them. The permissions of a token with
+/// the maximum number of policies are smaller.
 pub(super) const ANSWER_BYTES_MAX: usize = 4 * DESTINATION_BYTES_MAX + 64 * 1024;
-/// A server says about this often how far it is.
+/// The approximate interval at which a server reports its revision.
 const BEHIND_FOR: Duration = Duration::from_secs(4);
-/// What an operator does where no server is at any address that the agent knows.
-const ELSEWHERE: &str = "if the servers are elsewhere now, name one of them with --server-address HOST[:8503]";
-/// How long the agent's removal may take: what stops processes kills those that take longer than half a minute.
+/// Advice for the operator when no server is reachable at any known address.
+const ELSEWHERE: &str = "if the servers have moved, specify one of them with --server-address HOST[:8503]";
+/// Timeout for deregistering the agent. Process supervisors kill a process that takes more than 30 seconds to stop.
 const LEFT_WITHIN: Duration = Duration::from_secs(5);
-/// How long a server may take to certify the agent.
+/// Timeout for renewing the agent's client certificate.
 const RENEWED_WITHIN: Duration = Duration::from_secs(20);
 
 /// An open connection to a server.
@@ -96,7 +99,7 @@ pub(super) struct Connection {
     channel: Channel,
 }
 
-/// Where the servers are, the way to the one in use.
+/// The agent's client for its servers. It holds their addresses and the connection to the current one.
 pub struct Link {
     network: Arc<dyn Network>,
     entropy: Arc<dyn Entropy>,
@@ -105,16 +108,16 @@ pub struct Link {
     followed: Arc<Followed>,
     metrics: Arc<Metrics>,
     contacts: Mutex<Contacts>,
-    /// The name of this host.
+    /// The node name of this host.
     node: String,
-    /// What this process is told from another one by that has its key.
+    /// A random ID that distinguishes this process from a cloned agent with the same key.
     process: MetadataValue<Ascii>,
-    /// Servers that an operator has named.
+    /// Server addresses that the operator configured.
     configured: Vec<String>,
     current: watch::Sender<Option<Connection>>,
     search_backoff: tokio::sync::Mutex<SearchBackoff>,
     log_limiter: LogLimiter,
-    /// Counts the agent's sleeps: the stream of before is left.
+    /// Counts the times that the agent has resumed from a suspension. Each one closes the current stream.
     slept: watch::Sender<u64>,
 }
 
@@ -151,43 +154,43 @@ impl Link {
         }
     }
 
-    /// Says this name of its host, and asks these servers too.
+    /// Sets the node name to report, and additional server addresses to try.
     pub fn of_node(self, node: &Name, configured: Vec<String>) -> Self {
         Self { node: node.to_string(), configured, ..self }
     }
 
-    /// Where the servers are, as they told last.
+    /// Returns the addresses and roots that the servers last reported.
     pub fn contacts(&self) -> Contacts {
         self.contacts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Says in a request which process asks.
+    /// Adds this process's ID to the metadata of a request.
     pub(super) fn say_process(&self, metadata: &mut MetadataMap) {
         metadata.insert(PROCESS_KEY, self.process.clone());
     }
 
-    /// The way to the server in use; waits a little while none is.
+    /// Returns the channel to the current server. Waits up to `within` for one.
     pub async fn channel(&self, within: Duration) -> Option<Channel> {
         self.connection(within).await.map(|connection| connection.channel)
     }
 
-    /// The connection to the current server. Waits up to `within` for one.
+    /// Returns the connection to the current server. Waits up to `within` for one.
     pub(super) async fn connection(&self, within: Duration) -> Option<Connection> {
         let mut current = self.current.subscribe();
         let found = timeout(within, current.wait_for(Option::is_some)).await;
         found.ok()?.ok()?.clone()
     }
 
-    /// The agent has slept: what it knows is fetched again, by a new stream.
+    /// Marks the cached state as stale after a suspension, and opens a new stream to fetch it again.
     pub fn sleep_is_over(&self) {
         self.followed.doubt();
         self.slept.send_modify(|count| *count += 1);
     }
 
-    /// The agent's next certificate.
+    /// Requests a new client certificate for the agent.
     pub(super) async fn renew(&self, csr: &Der) -> Result<OwnCertificate, Status> {
         let connection = self.connection(RENEWED_WITHIN).await;
-        let connection = connection.ok_or_else(|| Status::unavailable("no server is reached"))?;
+        let connection = connection.ok_or_else(|| Status::unavailable("no server is reachable"))?;
         let send = |channel| {
             let request = RenewRequest { csr: csr.as_bytes().to_vec().into() };
             within(RENEWED_WITHIN, request, |request| async move { AgentsClient::new(channel).renew(request).await })
@@ -195,15 +198,15 @@ impl Link {
         self.request_certificate(connection, RENEWED_WITHIN, send).await
     }
 
-    /// Lets the servers forget this agent.
+    /// Deregisters this agent from the servers.
     pub async fn leave(&self) -> Result<(), Status> {
         let channel = self.channel(LEFT_WITHIN).await;
-        let channel = channel.ok_or_else(|| Status::unavailable("no server is reached"))?;
+        let channel = channel.ok_or_else(|| Status::unavailable("no server is reachable"))?;
         let mut client = AgentsClient::new(channel);
         within(LEFT_WITHIN, Nothing {}, |request| async move { client.leave(request).await }).await.map(drop)
     }
 
-    /// Follows a server, and another one when that is over, until the future is dropped.
+    /// Streams updates from one server, and reconnects to another when the stream ends, until the future is dropped.
     pub async fn run(&self) {
         let (mut backoff, mut logged_refusal) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), String::new());
         loop {
@@ -218,33 +221,34 @@ impl Link {
                 is_any_there |= !is_expired && !matches!(ended, Ended::Unreached(_));
                 let ended = match ended {
                     Ended::Behind(is_at) => {
-                        // Each server must count once, or the agent could accept an old state while another server has the current one.
+                        // Count each server only once. Otherwise the agent could accept an old state while another
+                        // server has the current one.
                         behind.extend((server == *first).then_some(is_at));
                         let level = self.followed.newest();
                         Status::unavailable(format!(
-                            "it is at revision {is_at}, and another server was at {level} before"
+                            "the server is at revision {is_at}, but another server has already sent revision {level}"
                         ))
                     }
                     Ended::By(status) | Ended::Unreached(status) | Ended::Expired(status) => status,
                 };
                 self.current.send_replace(None);
                 let reason = reason(&ended);
-                log::info!(%server, %reason, "the server is followed no more");
+                log::info!(%server, %reason, "disconnected from the server");
                 if ended.code() == Code::PermissionDenied {
                     self.followed.note_removal(format!("server {server} reports: {reason}"));
                 }
                 if ended.code() == Code::PermissionDenied || ended.code() == Code::Unauthenticated {
-                    // It is no agent any more: what it knew was told to one.
+                    // The servers no longer accept this agent, so it must not use the state that they sent earlier.
                     self.followed.doubt();
                     // A new reason is always logged, because it may name the cause.
                     let admitted = self.log_limiter.admit("serves_nothing");
                     if let Some(suppressed) = admitted.or((reason != logged_refusal).then_some(0)) {
-                        log::error!(%server, %reason, suppressed, "this agent serves nothing");
+                        log::error!(%server, %reason, suppressed, "a server rejected this agent; the agent is not serving requests");
                         logged_refusal.clone_from(&reason);
                     }
                 }
                 troubles.push(match is_expired {
-                    true => format!("{server}: its certificate has ended by this host's clock"),
+                    true => format!("{server}: the server's certificate has expired according to this host's clock"),
                     false => format!("{server}: {reason}"),
                 });
                 self.followed.lose(troubles.join("; "));
@@ -255,13 +259,13 @@ impl Link {
             }
             if let Some(newest) = behind.iter().max().filter(|_| behind.len() == servers.len()) {
                 let (level, newest) = (self.followed.newest(), *newest);
-                log::warn!(%level, %newest, "every server has an older state than this agent has received: it fetches everything again");
+                log::warn!(%level, %newest, "every server has an older state than this agent has already received; fetching all state again");
                 self.followed.go_back_to(newest);
             }
             if !is_any_there && has_any_expired {
                 let now = self.followed.now();
                 troubles.push(format!(
-                    "this host's clock shows {now}: if that is wrong, set it (`timedatectl` shows whether it is synchronised)"
+                    "this host's clock shows {now}; if that is wrong, correct it (`timedatectl` shows whether it is synchronised)"
                 ));
             } else if !is_any_there && self.configured.is_empty() {
                 troubles.push(ELSEWHERE.into());
@@ -271,7 +275,8 @@ impl Link {
         }
     }
 
-    /// Follows a server, and each server that the agent fails over to. Returns the last one, and why its stream ended.
+    /// Streams updates from a server, and from each server that the agent fails over to. Returns the last server and
+    /// the reason why its stream ended.
     async fn follow(&self, server: &str) -> (String, Ended) {
         let mut connection = match self.dial(server).await {
             Ok(channel) => Connection { server: server.to_owned(), channel },
@@ -288,7 +293,7 @@ impl Link {
         }
     }
 
-    /// Follows one stream. Returns the next connection after a failover.
+    /// Processes one stream. Returns the next connection after a failover.
     async fn follow_stream(&self, connection: &Connection) -> Result<Connection, Ended> {
         let Connection { server, channel } = connection;
         let (asks, asked) = mpsc::channel(ASKS_MAX);
@@ -300,7 +305,7 @@ impl Link {
             stream.metadata_mut().insert(NODE_KEY, node);
         }
         let opened = timeout(OPEN_WITHIN, client.follow(stream)).await;
-        let told = match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("it opened no stream in time"))) {
+        let told = match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not open the stream in time"))) {
             Ok(opened) => {
                 let date = opened.metadata().get(http_date::HEADER).and_then(|date| date.to_str().ok());
                 date.and_then(http_date::read).into_iter().for_each(|time| self.followed.hear_time(time));
@@ -354,7 +359,8 @@ impl Link {
         })
     }
 
-    /// The servers, each time in another order: agents spread over them. Those that an operator has named and no server has told come last.
+    /// Returns the server addresses in random order, to spread agents across the servers. Addresses that only the
+    /// operator configured come last.
     fn in_random_order(&self) -> Vec<String> {
         let mut servers = self.contacts().servers;
         let configured = self.configured.iter().filter(|server| !servers.contains(server)).cloned();
@@ -369,13 +375,13 @@ impl Link {
         servers
     }
 
-    /// A pause, spread over half of it: agents that lost their server together do not come back together.
+    /// Adds jitter over half of a delay, so that agents that lost the same server do not reconnect at the same time.
     fn spread(&self, pause: Duration) -> Duration {
         pause / 2 + up_to_half(pause, &*self.entropy)
     }
 }
 
-/// One stream.
+/// The state of one stream to a server.
 struct Session<'a> {
     server: &'a str,
     channel: Channel,
@@ -384,19 +390,20 @@ struct Session<'a> {
     numbers: BTreeMap<u32, Topic>,
     by_topic: BTreeMap<Topic, u32>,
     next: u32,
-    /// What is to be sent. It is sent beside what is read: a server that waits for its answers to be read reads nothing more itself.
+    /// The requests that are waiting to be sent. Sending and receiving are concurrent, because a server that is blocked
+    /// on writing its responses stops reading requests.
     outgoing: VecDeque<follow_request::Ask>,
 }
 
-/// Why a stream is over.
+/// The reason why a stream ended.
 enum Ended {
-    /// Its server is behind what others have told; how far it is.
+    /// The server is behind the state that other servers have sent. Contains the server's revision.
     Behind(Revision),
-    /// No server could be connected to.
+    /// The agent could not connect to the server.
     Unreached(Status),
-    /// The server's certificate has ended by this host's clock.
+    /// The server's certificate has expired according to this host's clock.
     Expired(Status),
-    /// Something else.
+    /// Any other error.
     By(Status),
 }
 
@@ -429,10 +436,10 @@ impl Session<'_> {
                 sent_at = Instant::now();
             }
             tokio::select! {
-                // What was on its way during a sleep is of before it: the sleep is looked at first.
+                // Check for a suspension first, because messages that were in flight during it are stale.
                 biased;
-                // Its sender is this link's own.
-                _ = slept.changed() => return Err(Status::aborted("the agent has slept, and asks anew").into()),
+                // This cannot fail, because the client owns the sender.
+                _ = slept.changed() => return Err(Status::aborted("the agent was suspended and is fetching its state again").into()),
                 Ok(()) = current.changed() => {
                     if let Some(next) = current.borrow().clone().filter(|next| next.server != self.server) {
                         return Ok(next);
@@ -443,12 +450,12 @@ impl Session<'_> {
                     self.take(response?)?;
                 }
                 place = asks.reserve(), if is_asking => {
-                    let place = place.map_err(|_| Status::unavailable("it has closed the stream"))?;
+                    let place = place.map_err(|_| Status::unavailable("the server closed the stream"))?;
                     place.send(FollowRequest { ask: self.outgoing.pop_front() });
                     sent_at = Instant::now();
                 }
                 () = sleep_until(sent_at + SILENT_MAX), if is_asking => {
-                    return Err(Status::deadline_exceeded("it takes no more questions").into());
+                    return Err(Status::deadline_exceeded("the server stopped reading requests").into());
                 }
                 () = followed.asked(), if !is_asking => {}
             }
@@ -459,7 +466,7 @@ impl Session<'_> {
         match ask {
             Ask::Follow(topic, secret) => {
                 self.leave(&topic);
-                self.next = self.next.checked_add(1).ok_or_else(|| Status::aborted("every number was used"))?;
+                self.next = self.next.checked_add(1).ok_or_else(|| Status::aborted("the stream has run out of subscription numbers"))?;
                 let number = self.next;
                 let asks_by = secret.filter(|_| matches!(topic, Topic::Destination(_)));
                 let by = asks_by.and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
@@ -502,12 +509,12 @@ impl Session<'_> {
                 if followed.told_bundle(revision, bundle) {
                     *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
                     self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
-                    // Only now: leaves are asked of a server that has told what they are under.
+                    // Request leaves from a server only after it has sent the trust bundle that verifies them.
                     let own = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
                     self.link.current.send_modify(|current| *current = current.take().or(Some(own)));
                 }
             }
-            // Of something that was left meanwhile.
+            // The subscription was cancelled in the meantime.
             (_, None) => {}
             (Told::Rights(rights), Some(topic)) => {
                 followed.told_rights(&topic, rights_from_wire(rights).map_err(|error| unreadable(&error))?);
@@ -534,15 +541,16 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// The server follows it no more by itself.
+    /// Removes a subscription that the server has ended.
     fn end(&mut self, number: u32, topic: &Topic) {
         self.numbers.remove(&number);
         self.by_topic.remove(topic);
     }
 }
 
-/// A server that is behind what others have told is not followed: an intention, or a right, that it knows may have been taken back. Each
-/// says at once how far it is, and every few seconds.
+/// Waits until the server has reached the revision that other servers have sent. A lagging server could send an
+/// intention or a permission that has since been revoked. Each server reports its revision immediately, and then every
+/// few seconds.
 async fn wait_until_level(
     told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
     level: Revision,
@@ -555,7 +563,7 @@ async fn wait_until_level(
             return Ok(());
         }
         log::debug!(%server, %is_at, %level, "a server has an older state than other servers have sent");
-        // It tells again after some seconds; one that has not caught up by then is left.
+        // The server reports again in a few seconds. Give up if that would be past the deadline.
         if Instant::now() + BEHIND_FOR > until {
             return Err(Ended::Behind(is_at));
         }
@@ -566,9 +574,9 @@ async fn next_of(
     told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
     until: Instant,
 ) -> Result<FollowResponse, Status> {
-    let silent = || Status::deadline_exceeded(format!("nothing to use came for {} s", SILENT_MAX.as_secs()));
+    let silent = || Status::deadline_exceeded(format!("the server sent no usable message for {} s", SILENT_MAX.as_secs()));
     let message = timeout_at(until, told.next()).await.map_err(|_| silent())?;
-    message.ok_or_else(|| Status::unavailable("it has ended the stream"))?
+    message.ok_or_else(|| Status::unavailable("the server ended the stream"))?
 }
 
 #[cfg(test)]

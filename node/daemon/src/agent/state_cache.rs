@@ -1,5 +1,6 @@
-//! What an agent has received from its servers: the bundle, the rights of tokens, intentions, revoked leaves. A connected server keeps it
-//! current; without one the agent decides by the last state that it received.
+//! The agent's cache of state from its servers: the trust bundle, token permissions, intentions and revoked leaves. The
+//! connected server keeps it up to date. While disconnected, the agent makes decisions from the last state that it
+//! received.
 
 mod changes;
 mod last_contact;
@@ -38,15 +39,16 @@ use uuid::Uuid;
 pub use self::last_contact::Heard;
 use self::{not_yet_valid::EarlyLeaf, server_time::ServersTime};
 
-/// The most topics that an agent follows at a time, at about 2 KiB each: enough for every service with a leaf on one host. A server allows
-/// one agent a few more.
+/// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
+/// leaf on one host. A server's per-agent limit is slightly higher.
 pub const TOPICS_MAX: usize = 24_000;
-/// An agent that was stopped or suspended for longer than this fetches the bundle before it serves: a rotation may have gone on without it.
+/// An agent that was stopped or suspended for longer than this fetches the trust bundle before it serves requests,
+/// because it may have missed a rotation.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
-/// An agent stops following a topic that no client has asked for in this time, as Consul's agents do.
+/// The agent unsubscribes from a topic that no client has requested for this long, as Consul's agents do.
 const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
 
-/// The bundle, as a server sent it.
+/// The trust bundle that a server sent, with its revision.
 #[derive(Debug)]
 pub struct HeldBundle {
     pub revision: Revision,
@@ -58,16 +60,16 @@ impl HeldBundle {
         &self.told.roots
     }
 
-    /// The certificates of the roots.
+    /// Returns the root certificates.
     pub fn anchors(&self) -> Vec<&Der> {
         self.told.roots.iter().map(|root| &root.made.certificate).collect()
     }
 }
 
-/// Something that an agent follows beside the bundle.
+/// Data that an agent subscribes to in addition to the trust bundle.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
-    /// The rights of the token whose secret has this digest.
+    /// The permissions of the token whose secret has this digest.
     Token(Digest),
     /// The intentions for connections to this service.
     Destination(Name),
@@ -75,19 +77,19 @@ pub(super) enum Topic {
     Revoked,
 }
 
-/// The state of a topic.
+/// The cached state of a topic.
 #[derive(Clone, Debug)]
 enum Known {
-    /// No server has answered yet.
+    /// No server has responded yet.
     Asked,
     Rights(Arc<RightsTold>),
     Intentions(Arc<IntentionsBySource>),
     Revoked(Arc<BTreeSet<Serial>>),
     /// No token has this secret.
     Nobody,
-    /// The server refuses to answer, with its reason.
+    /// The server rejected the subscription, for this reason.
     Refused(String),
-    /// The server cannot answer now, with its reason.
+    /// The server cannot serve the topic at the moment, for this reason.
     Unavailable(String),
 }
 
@@ -97,30 +99,31 @@ impl Known {
     }
 }
 
-/// Why an agent cannot decide.
+/// The reason why an agent lacks the data for a decision.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownError {
     /// No token has this secret.
     #[error("{ACL_NOT_FOUND}")]
     Nobody,
-    /// The server refuses to answer.
+    /// The server rejected the request.
     #[error("{0}")]
     Refused(String),
-    /// The server cannot answer now.
-    #[error("the server that this agent follows cannot answer this: {0}")]
+    /// The server cannot serve the request at the moment.
+    #[error("the server that this agent is connected to cannot serve this request: {0}")]
     Unavailable(String),
-    /// No server has answered in time.
-    #[error("no server has answered this in time: {0}")]
+    /// No server responded in time.
+    #[error("no server responded in time: {0}")]
     NoAnswer(String),
 }
 
 struct Slot {
-    /// The token's secret; for a destination, that of the token with which a client asked for it.
+    /// The token's secret. For a destination, the secret of the token with which a client requested it.
     secret: Option<Uuid>,
     known: watch::Sender<Known>,
-    /// Whether it dates from before a sleep of this agent: it decides nothing until a server has sent it again.
+    /// Whether the entry is stale, for example after a suspension. A stale entry is not used until a server has sent it
+    /// again.
     is_doubted: bool,
-    /// The token's public id, once a server has sent it.
+    /// The token's accessor ID, once a server has sent it.
     accessor: Option<AccessorId>,
     used: u64,
     used_at: Instant,
@@ -132,37 +135,39 @@ struct Topics {
     by_accessor: BTreeMap<AccessorId, Topic>,
     by_use: BTreeMap<u64, Topic>,
     uses: u64,
-    /// What to ask the connected server next; `None`: no server is connected, and the agent will ask the next one for everything.
+    /// The requests that are queued for the connected server. `None` while disconnected, because the agent resubscribes
+    /// to every topic when it reconnects.
     asks: Option<VecDeque<Ask>>,
 }
 
 /// A request to the connected server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ask {
-    /// Send this topic and its changes. With the secret of the token, or of one that may read the destination's intentions.
+    /// Subscribes to a topic. Contains the secret of the token itself, or of a token that may read the destination's
+    /// intentions.
     Follow(Topic, Option<Uuid>),
-    /// Send no more changes of it.
+    /// Unsubscribes from a topic.
     Leave(Topic),
 }
 
-/// The state of one agent.
+/// The state that an agent has received from its servers.
 pub struct Followed {
     bundle: watch::Sender<Option<Arc<HeldBundle>>>,
     topics: Mutex<Topics>,
     asked: Notify,
-    /// Whether the agent has received the bundle since it started or slept: it serves nothing before.
+    /// Whether the agent has received the trust bundle since it started or resumed. It serves no requests until then.
     is_fresh: AtomicBool,
-    /// When this agent last noted that it is awake, in milliseconds since 1970; zero: never.
+    /// The time at which the agent was last seen running, in milliseconds since the Unix epoch. Zero means never.
     awake_at: AtomicU64,
     /// The last contact with a server, and the last failure.
     heard: watch::Sender<Heard>,
     /// The newest revision that any server has sent.
     newest: AtomicU64,
-    /// Whether the last new leaf shows that this host's clock is slow.
+    /// Tracks whether the latest leaf shows that this host's clock is behind.
     early: EarlyLeaf,
-    /// What the servers' clocks show.
+    /// The time that the servers last reported.
     servers_time: ServersTime,
-    /// What is wrong with the files that this agent keeps.
+    /// Problems with the certificate files that this agent writes.
     files: Arc<Troubles>,
     clock: Arc<dyn WallClock>,
 }
@@ -188,12 +193,13 @@ impl Followed {
         self.bundle.borrow().clone()
     }
 
-    /// Receives each new bundle.
+    /// Subscribes to updates of the trust bundle.
     pub fn bundles(&self) -> watch::Receiver<Option<Arc<HeldBundle>>> {
         self.bundle.subscribe()
     }
 
-    /// The last contact with a server. While one is connected, its trouble is that of the files.
+    /// Returns the last contact with a server. While a server is connected, the error describes any problem with the
+    /// certificate files.
     pub fn heard(&self) -> Heard {
         self.heard.borrow().clone().or_of_files(&self.files)
     }
@@ -202,7 +208,8 @@ impl Followed {
         &self.files
     }
 
-    /// How old this state may be: zero while a server is connected, else the time since the last contact.
+    /// Returns the maximum age of the cached state: zero while a server is connected, and otherwise the time since the
+    /// last contact.
     pub fn staleness(&self) -> Duration {
         let heard = self.heard.borrow();
         match (&heard.server, heard.at) {
@@ -215,42 +222,44 @@ impl Followed {
         self.clock.now()
     }
 
-    /// The reason why the agent must not serve now.
+    /// Returns the reason why the agent must not serve requests, or `None` if its state is fresh.
     pub fn not_fresh(&self) -> Option<String> {
         if self.is_fresh.load(Ordering::Acquire) && !self.has_slept() {
             return None;
         }
         let Heard { trouble, removal, .. } = self.heard();
         if let Some(removal) = removal {
-            return Some(format!("this agent was removed or replaced, and serves nothing; {removal}"));
+            return Some(format!("this agent was removed or replaced, and no longer serves requests; {removal}"));
         }
-        let trouble = trouble.unwrap_or_else(|| "none has been asked yet".into());
+        let trouble = trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
         Some(format!(
-            "this agent has just started, or has slept, and serves nothing before a server has sent it the bundle; the servers: {trouble}"
+            "this agent has just started or resumed from a suspension, and cannot serve requests until a server has sent it the trust bundle; server status: {trouble}"
         ))
     }
 
-    /// Notes when a new leaf becomes valid, and returns whether it is valid by this host's clock.
+    /// Records a new leaf's `not_before`, and returns whether the leaf is valid by this host's clock.
     pub(super) fn has_begun(&self, not_before: Timestamp) -> bool {
         self.early.has_begun(not_before, self.now())
     }
 
-    /// What is wrong with this host's clock, as far as its leaves show it.
+    /// Returns an error message if the latest leaf shows that this host's clock is behind.
     pub fn slow_clock(&self) -> Option<String> {
         self.early.slow_clock(self.now())
     }
 
-    /// Notes what the servers' clocks show, as one has just said.
+    /// Records the time that a server has just reported.
     pub(super) fn hear_time(&self, time: Timestamp) {
         self.servers_time.hear(time);
     }
 
-    /// The same, also before any leaf was asked for.
+    /// Returns an error message if this host's clock is behind, based on the latest leaf or on the time that a server
+    /// reported.
     pub fn clock_trouble(&self) -> Option<String> {
         self.slow_clock().or_else(|| self.servers_time.slow_clock(self.now()))
     }
 
-    /// Whether the agent was suspended for longer than [`SLEEP_MAX`]. The first request after a sleep arrives before any task runs.
+    /// Returns whether the agent was suspended for longer than [`SLEEP_MAX`]. The first request after a suspension can
+    /// arrive before any background task runs.
     fn has_slept(&self) -> bool {
         match self.awake_at.load(Ordering::Acquire) {
             0 => false,
@@ -258,7 +267,7 @@ impl Followed {
         }
     }
 
-    /// Notes that the agent is awake, and returns whether it had slept for too long.
+    /// Records that the agent is running, and returns whether it had been suspended for too long.
     pub fn is_awake(&self) -> bool {
         let has_slept = self.has_slept();
         if has_slept {
@@ -268,7 +277,7 @@ impl Followed {
         has_slept
     }
 
-    /// The rights of a token; waits for a server's answer when the agent does not follow the token yet.
+    /// Returns the permissions of a token. Waits for a server's response if the token is not cached yet.
     pub async fn rights(&self, secret: Uuid, deadline: Instant) -> Result<Arc<RightsTold>, UnknownError> {
         let topic = Topic::Token(secret_digest(&secret));
         match self.know(&topic, Some(secret), deadline).await? {
@@ -281,7 +290,7 @@ impl Followed {
         }
     }
 
-    /// The intentions for connections to a service; `secret`: of a token that may read them.
+    /// Returns the intentions for connections to a service. `secret` belongs to a token that may read them.
     pub async fn intentions(
         &self,
         target: &Name,
@@ -303,15 +312,15 @@ impl Followed {
 
     async fn know(&self, topic: &Topic, secret: Option<Uuid>, deadline: Instant) -> Result<Known, UnknownError> {
         let mut known = self.look_at(topic, secret);
-        // When a client disconnects before the answer, the last one that waited withdraws the question.
+        // If clients disconnect before the response arrives, the last one cancels the subscription.
         let _unanswered = Waiting { followed: self, topic };
         loop {
             known.mark_unchanged();
-            // In this order: a change in between is read below, and a later one wakes this task.
+            // The order matters: a change since `mark_unchanged` is read below, and a later one wakes this task.
             let is_doubted = self.is_doubted(topic);
             let now = known.borrow().clone();
             match now {
-                // The topic is gone already: the next request asks a server again.
+                // The topic has already been removed, so the next request queries a server again.
                 Known::Nobody => return Err(UnknownError::Nobody),
                 Known::Refused(reason) => return Err(UnknownError::Refused(reason)),
                 Known::Unavailable(reason) => return Err(UnknownError::Unavailable(reason)),
@@ -320,26 +329,26 @@ impl Followed {
             }
             match timeout_at(deadline, known.changed()).await {
                 Ok(Ok(())) => {}
-                // The topic made room for another one, or no server has answered.
+                // The topic was evicted, or no server responded.
                 Ok(Err(_)) | Err(_) => {
-                    let trouble = self.heard.borrow().trouble.clone().unwrap_or_else(|| "they are silent".into());
+                    let trouble = self.heard.borrow().trouble.clone().unwrap_or_else(|| "no connection error was recorded".into());
                     return Err(UnknownError::NoAnswer(trouble));
                 }
             }
         }
     }
 
-    /// Waits until the token's rights change, or the agent stops following it.
+    /// Waits until the token's permissions change or the agent unsubscribes from the token.
     pub async fn rights_change(&self, secret: Uuid) {
         let topic = Topic::Token(secret_digest(&secret));
         let known = self.lock().slots.get(&topic).map(|slot| slot.known.subscribe());
         if let Some(mut known) = known {
-            // An error means that the agent follows it no longer, which is a change too.
+            // An error means that the agent has unsubscribed, which also counts as a change.
             drop(known.changed().await);
         }
     }
 
-    /// The secret and the rights of a token that the agent follows.
+    /// Returns the secret and the permissions of a cached token, by its accessor ID.
     pub fn of_accessor(&self, accessor: AccessorId) -> Option<(Uuid, Arc<RightsTold>)> {
         let topics = self.lock();
         let slot = topics.slots.get(topics.by_accessor.get(&accessor)?)?;
@@ -355,7 +364,7 @@ impl Followed {
         self.lock().by_accessor.len()
     }
 
-    /// How many topics of each kind the agent follows.
+    /// Returns the number of subscribed topics of each kind.
     pub fn topic_counts(&self) -> [(TopicKind, usize); 3] {
         let topics = self.lock();
         let count = |is_one: fn(&Topic) -> bool| topics.slots.keys().filter(|topic| is_one(topic)).count();
@@ -396,7 +405,7 @@ impl Followed {
         receiver
     }
 
-    /// Withdraws a question when the last client that waited for its answer has gone.
+    /// Cancels a pending subscription when its last waiting client has gone away.
     fn forget_unanswered(&self, topic: &Topic) {
         let mut topics = self.lock();
         let is_last = |slot: &Slot| matches!(*slot.known.borrow(), Known::Asked) && slot.known.receiver_count() <= 1;
@@ -405,7 +414,7 @@ impl Followed {
         }
     }
 
-    /// Stops following topics that no client asks for.
+    /// Unsubscribes from topics that no client has requested recently.
     pub fn leave_idle(&self) {
         let now = Instant::now();
         let mut topics = self.lock();
@@ -416,7 +425,7 @@ impl Followed {
         }
     }
 
-    /// Asks a newly connected server for every topic.
+    /// Queues a subscription to every topic for a newly connected server.
     pub(super) fn ask_all(&self) {
         let mut topics = self.lock();
         let all = topics.slots.iter().map(|(topic, slot)| Ask::Follow(topic.clone(), slot.secret)).collect();
@@ -427,18 +436,19 @@ impl Followed {
         self.lock().asks.as_mut()?.pop_front()
     }
 
-    /// Waits until there may be another request.
+    /// Waits until another request may have been queued.
     pub(super) async fn asked(&self) {
         self.asked.notified().await;
     }
 
-    /// Takes a bundle from a server, unless it is older than the present one: that server is behind.
+    /// Stores a trust bundle from a server, and returns `true`. Ignores a bundle that is older than the cached one,
+    /// because that server is lagging.
     pub(super) fn told_bundle(&self, revision: Revision, told: BundleTold) -> bool {
         self.bundle.send_if_modified(|held| {
             let is_older = held.as_ref().is_some_and(|held| held.revision > revision);
             if !is_older {
                 *held = Some(Arc::new(HeldBundle { revision, told }));
-                // Before those are woken who wait for it: they would wait for the next one.
+                // Set this before waking the subscribers. Otherwise they would wait for the next bundle.
                 self.is_fresh.store(true, Ordering::Release);
             }
             !is_older
@@ -464,7 +474,7 @@ impl Followed {
         self.tell(topic, Known::Revoked(Arc::new(revoked)));
     }
 
-    /// The server reports that no token has this secret: its rights end now.
+    /// Handles the server's report that no token has this secret. Its permissions are dropped immediately.
     pub(super) fn told_nobody(&self, topic: &Topic) {
         self.tell_end(topic, Known::Nobody);
     }
@@ -473,17 +483,19 @@ impl Followed {
         self.tell_end(topic, Known::Refused(reason));
     }
 
-    /// The server cannot send a topic now. The agent must not decide by an old state that no server updates.
+    /// Drops a topic that the server cannot send at the moment. The agent must not use old state that no server
+    /// updates.
     pub(super) fn told_unavailable(&self, topic: &Topic, reason: String) {
         self.tell_end(topic, Known::Unavailable(reason));
     }
 
-    /// Accepts an older state, because every server has one: the datacenter was restored, or a server had sent a state that was never
-    /// committed. Every topic is fetched again before it decides.
+    /// Rolls back to an older revision, because every server has an older state. Either the datacenter was restored
+    /// from a backup, or a server had sent state that was never committed. Every topic is fetched again before it is
+    /// used.
     pub(super) fn go_back_to(&self, revision: Revision) {
         self.newest.store(revision.0, Ordering::Release);
         self.bundle.send_modify(|held| {
-            // Any revision of the next bundle is newer than zero.
+            // Reset the revision to zero, so that the next bundle is accepted.
             *held = held
                 .as_ref()
                 .map(|held| Arc::new(HeldBundle { revision: Revision::default(), told: held.told.clone() }));
@@ -506,24 +518,25 @@ impl Followed {
         topics.remove(topic);
     }
 
-    /// The newest revision that any server has sent. A server with an older state may send rights that were revoked since.
+    /// Returns the newest revision that any server has sent. A server with an older state could send permissions that
+    /// have since been revoked.
     pub(super) fn newest(&self) -> Revision {
         Revision(self.newest.load(Ordering::Acquire))
     }
 
-    /// Notes a contact with a server, and the revision of its state.
+    /// Records a contact with a server, and the revision of its state.
     pub(super) fn hear(&self, server: &str, revision: Revision) {
         self.newest.fetch_max(revision.0, Ordering::AcqRel);
         let at = Some(Instant::now());
         self.heard.send_replace(Heard { at, server: Some(server.to_owned()), ..Heard::default() });
     }
 
-    /// Notes that a server no longer accepts this agent's key.
+    /// Records that a server no longer accepts this agent's key.
     pub(super) fn note_removal(&self, message: String) {
         self.heard.send_modify(|heard| heard.removal = Some(message));
     }
 
-    /// Notes that no server is connected.
+    /// Records that no server is connected.
     pub(super) fn lose(&self, trouble: String) {
         self.lock().asks = None;
         self.heard.send_modify(|heard| {
@@ -532,24 +545,25 @@ impl Followed {
         });
     }
 
-    /// Serves nothing until a server has sent everything again: the agent has slept, or was removed.
+    /// Marks all cached state as stale, after the agent was suspended or removed. The agent serves no requests until a
+    /// server has sent the state again.
     pub(super) fn doubt(&self) {
         self.is_fresh.store(false, Ordering::Release);
         self.lock().slots.values_mut().for_each(|slot| slot.is_doubted = true);
     }
 
-    /// Whether a topic dates from before a sleep, or is followed no longer.
+    /// Returns whether a topic is stale or no longer subscribed.
     fn is_doubted(&self, topic: &Topic) -> bool {
         self.lock().slots.get(topic).is_none_or(|slot| slot.is_doubted)
     }
 
     fn lock(&self) -> MutexGuard<'_, Topics> {
-        // A panic in between leaves at worst a token out of the order of use.
+        // Poisoning is harmless: at worst, a panic leaves a topic out of the LRU order.
         self.topics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A client that waits for the first answer on a topic.
+/// A guard for a client that waits for the first response on a topic.
 struct Waiting<'a> {
     followed: &'a Followed,
     topic: &'a Topic,
@@ -577,7 +591,7 @@ impl Topics {
     fn remove(&mut self, topic: &Topic) -> bool {
         let Some(slot) = self.slots.remove(topic) else { return false };
         self.by_use.remove(&slot.used);
-        // A new token with the same id may have taken its place there.
+        // A new token with the same accessor ID may have replaced this entry.
         if let Some(accessor) = slot.accessor
             && self.by_accessor.get(&accessor) == Some(topic)
         {

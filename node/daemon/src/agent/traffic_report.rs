@@ -1,4 +1,4 @@
-//! An agent tells its server who has talked to whom, as far as it has decided that.
+//! Reports to a server the service-to-service connections for which this agent has made authorization decisions.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use tonic::{Code, Status};
 use super::server_connection::Link;
 use crate::server::grpc_client::{reason, within};
 
-/// How long decisions are gathered before one report has them all.
+/// The interval over which decisions are batched into one report.
 const GATHERED_FOR: Duration = Duration::from_secs(10);
-/// How long a server may take to take it.
+/// Timeout for a server to accept a report.
 const TAKEN_WITHIN: Duration = Duration::from_secs(10);
-/// Servers of an older release learn of it after their upgrade.
+/// Retry delay for servers of an older release, which accept reports only after an upgrade.
 const NOT_TAKEN_FOR: Duration = Duration::from_secs(600);
 
-/// Reports until the future is dropped.
+/// Sends traffic reports until the future is dropped.
 pub async fn report(link: &Link, traffic: &Traffic) {
     loop {
         if traffic.is_empty() {
@@ -28,12 +28,12 @@ pub async fn report(link: &Link, traffic: &Traffic) {
         let seen = traffic.take(FLOWS_AT_ONCE_MAX, |_| true);
         let told = async {
             let channel = link.channel(TAKEN_WITHIN).await;
-            let channel = channel.ok_or_else(|| Status::unavailable("no server is reached"))?;
+            let channel = channel.ok_or_else(|| Status::unavailable("no server is reachable"))?;
             let mut client = AgentsClient::new(channel);
             within(TAKEN_WITHIN, traffic_to_wire(&seen), |request| async move { client.report(request).await }).await
         };
         if let Err(status) = told.await {
-            log::debug!(reason = reason(&status), "who talks to whom is reported later");
+            log::debug!(reason = reason(&status), "cannot send the traffic report; retrying later");
             seen.into_iter().for_each(|seen| traffic.add(seen));
             if status.code() == Code::Unimplemented {
                 sleep(NOT_TAKEN_FOR).await;

@@ -1,4 +1,5 @@
-//! In the primary: what an operator has said of a server in other hands is carried out to its end, whatever is in the way at first.
+//! Carries out the response to a server that an operator has reported as compromised. It runs in the primary
+//! datacenter, and retries blocked steps until the response is complete.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,10 +18,10 @@ use futures::future::{BoxFuture, FutureExt};
 use super::server_ca::replacement;
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
-/// How often it is looked again at what comes first.
+/// Interval between checks while a step is blocked.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The leader task that responds to compromised servers.
 pub struct CompromiseTask {
     pub replica: Replica,
     pub builtin: Arc<BuiltinProvider>,
@@ -70,7 +71,7 @@ impl CompromiseTask {
         Ok(Step::Acted)
     }
 
-    /// The next step about this server; `None`: something else comes first.
+    /// Returns the next command in the response to a compromised server, or `None` if the response must wait.
     fn command(&self, state: &State, server: &CompromisedServer) -> Result<Option<Command>, StepError> {
         let CompromisedServer { datacenter, node, reason, .. } = server;
         Ok(Some(match respond(state, server) {
@@ -78,17 +79,17 @@ impl CompromiseTask {
             Response::Remove(node) => Command::RequestRemoval { node },
             Response::ReplaceServerRoot => replacement(&self.builtin, state, self.replica.log_time())?,
             Response::DiscardRequest(key) => {
-                log::warn!(%key, %node, "a server in other hands could open the key of the requested root: the request is discarded");
+                log::warn!(%key, %node, "discarding the pending root request, because a compromised server could decrypt its key");
                 Command::DeleteRequestedRoot { key }
             }
             Response::Taint(root) => Command::TaintRoot { root, reason: RotationCause::Compromise.as_str().to_owned() },
             Response::MakeRoom(root) => {
-                log::warn!(%root, "no leaf under this retired root is in use: it makes room for one that a server in other hands has never had");
+                log::warn!(%root, "revoking a retired root that no leaf in use depends on, to make room for a root whose key the compromised server never had");
                 Command::RevokeRoot { root, reason: reason.clone(), is_forced: false }
             }
             Response::Rotate => leading_away(state)?,
             Response::Close => {
-                log::warn!(%datacenter, %node, "each root under which this server can sign is retired, and leaves the bundle once no leaf in use is under it");
+                log::warn!(%datacenter, %node, "every root that the compromised server can sign under is retired; each is removed from the trust bundle once no leaf in use depends on it");
                 Command::CloseCompromise { datacenter: datacenter.clone(), node: *node }
             }
             Response::Wait(_) => return Ok(None),
@@ -96,7 +97,8 @@ impl CompromiseTask {
     }
 }
 
-/// The command that begins a rotation to a root to which nothing leads from the present one.
+/// Returns the command that starts a rotation without cross-signing, so that no chain leads from the current root to
+/// the new one.
 pub fn leading_away(state: &State) -> Result<Command, StepError> {
     let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
     let (provider, key_kind) = (active.made.provider.clone(), state.ca_config().config.key_kind);

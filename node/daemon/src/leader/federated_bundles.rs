@@ -38,18 +38,18 @@ use crate::server::{
     reconciler::{Runs, Step, StepError, Task, propose},
 };
 
-/// The time limit of one fetch, including its redirects.
+/// Timeout of one fetch, including its redirects.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval for a bundle without `spiffe_refresh_hint` (SPIFFE Federation section 4.1).
+/// The polling interval for a bundle without `spiffe_refresh_hint` (SPIFFE Federation section 4.1).
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(300);
-/// Longer hints are shortened, so that a withdrawn key is not trusted for days.
+/// Maximum polling interval. Longer refresh hints are capped, so that a withdrawn key is not trusted for days.
 const INTERVAL_MAX: Duration = Duration::from_secs(6 * 3600);
-/// The longest wait after a failed fetch.
+/// Maximum delay before retrying a failed fetch.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// How soon the task notices a change of leader, or a new endpoint while it fetches another.
+/// Interval at which the task checks for a change of leader, and for new endpoints while a fetch is running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps federated bundles up to date.
+/// The task that keeps federated bundles up to date.
 pub struct FederatedBundlesTask {
     pub replica: Replica,
     pub clock: TlsClock,
@@ -71,7 +71,7 @@ impl Task for FederatedBundlesTask {
 
     fn step(&self, mut observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            // Fetches start while others are running, so that a slow endpoint delays no other.
+            // Fetches run concurrently, so that a slow endpoint does not delay the others.
             let (mut fetches, mut running) = (FuturesUnordered::new(), BTreeSet::new());
             loop {
                 let state = &observed.state;
@@ -102,7 +102,8 @@ impl Task for FederatedBundlesTask {
 }
 
 impl FederatedBundlesTask {
-    /// Whether there is a leader, and whether it is this server. Without a leader, the state and the cluster time may be stale.
+    /// Returns whether there is a leader, and whether it is this server. Without a leader, the state and the cluster
+    /// time may be stale.
     fn leadership(&self) -> (bool, bool) {
         let status = self.replica.subscribe();
         let status = status.borrow();
@@ -110,7 +111,8 @@ impl FederatedBundlesTask {
         (is_leader || status.leader.is_some_and(|leader| leader != status.node), is_leader)
     }
 
-    /// Fetches a bundle, stores it if this server leads, and records the result. Returns the bundle's trust domain.
+    /// Fetches a bundle, stores it if this server is the leader, and records the result. Returns the bundle's trust
+    /// domain.
     async fn refresh(
         &self,
         observed: Arc<AppliedState>,
@@ -181,15 +183,16 @@ impl FederatedBundlesTask {
             .await
             .map_err(|error| format!("the fetched bundle cannot be stored: {error}"))?;
         let (trust_domain, roots, jwt_keys) = (&former.trust_domain, fetched.roots.len(), fetched.keys.len());
-        log::info!(%trust_domain, roots, jwt_keys, "another trust domain has a new bundle");
+        log::info!(%trust_domain, roots, jwt_keys, "stored a new bundle for a federated trust domain");
         if let Some(first) = fetched.ignored.first() {
-            log::warn!(%trust_domain, count = fetched.ignored.len(), first, "entries of a federated bundle are ignored");
+            log::warn!(%trust_domain, count = fetched.ignored.len(), first, "ignoring some entries of a federated bundle");
         }
         Ok(Arc::new(next))
     }
 }
 
-/// The latest roots of the endpoint's own trust domain, which may differ from the one whose bundle it serves (section 5.2.2.4).
+/// Returns the latest roots of the endpoint's own trust domain, which may differ from the domain whose bundle it serves
+/// (SPIFFE Federation section 5.2.2.4).
 fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, String> {
     if state.cluster().is_some_and(|cluster| cluster.trust_domain == *domain) {
         return Ok(state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect());
@@ -203,7 +206,8 @@ fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, Strin
     })
 }
 
-/// Rejects an older bundle, such as one from a stale cache. If either has no sequence number, the latest fetch wins (section 4.2).
+/// Rejects a bundle that is older than the stored one, such as one from a stale cache. If either has no sequence
+/// number, the latest fetch wins (SPIFFE Federation section 4.2).
 fn check_sequence(domain: &TrustDomain, stored: Option<u64>, fetched: Option<u64>) -> Result<(), String> {
     match (stored, fetched) {
         (Some(stored), Some(fetched)) if fetched < stored => Err(format!(
@@ -214,7 +218,8 @@ fn check_sequence(domain: &TrustDomain, stored: Option<u64>, fetched: Option<u64
     }
 }
 
-/// A hint has whole seconds, so the shortest interval is one second. Zero is how some publishers encode an unset hint.
+/// Converts a refresh hint to a polling interval. Hints are in whole seconds, so the minimum is one second. Some
+/// publishers encode an unset hint as zero.
 fn poll_interval(hint: Option<Duration>) -> Duration {
     hint.filter(|hint| !hint.is_zero()).unwrap_or(DEFAULT_INTERVAL).min(INTERVAL_MAX)
 }

@@ -1,4 +1,5 @@
-//! The first root of the mesh CA: made, sealed, published, activated. A failure never blocks leadership; it shows in status.
+//! Generates, seals, publishes and activates the first root of the mesh CA. A failure never blocks leadership; it is
+//! reported in `status`.
 
 use std::sync::Arc;
 
@@ -17,10 +18,10 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
 
-/// The name of this task in status.
+/// The name of this task in `status`.
 pub const INITIALIZE: &str = "initialize the CA";
 
-/// Makes the CA exist.
+/// The leader task that initializes the mesh CA.
 pub struct InitializeTask {
     pub replica: Replica,
     pub providers: Providers,
@@ -47,7 +48,7 @@ impl Task for InitializeTask {
                 Some(Initialize::Activate { root, expected }) => {
                     let command = Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active: None };
                     propose(&self.replica, command).await?;
-                    log::info!(%root, "the mesh CA has an active root");
+                    log::info!(%root, "the mesh CA now has an active root");
                     Ok(Step::Acted)
                 }
             }
@@ -58,7 +59,7 @@ impl Task for InitializeTask {
 
 impl InitializeTask {
     async fn make_root(&self, state: &State) -> Result<Step, StepError> {
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let request = RootRequest::new(state, cluster, self.replica.log_time(), "first");
         let root = self.providers.named(state, BUILTIN)?.make_root(request).await?;
         propose(&self.replica, Command::PublishRoot { ca: Ca::Mesh, root }).await?;

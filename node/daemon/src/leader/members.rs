@@ -1,4 +1,4 @@
-//! The Raft membership follows the recorded servers, one guarded change at a time.
+//! Reconciles the Raft membership with the servers in the replicated state, one safety-checked change at a time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,16 +18,17 @@ use crate::server::{
     reconciler::{Runs, Step, StepError, Task, propose},
 };
 
-/// How often the followers' lag is looked at while nothing else changes: nobody is told when a learner has caught up.
+/// Interval for polling replication lag while nothing else changes. No event signals that a learner has caught up.
 const LOOK_AT_LAG: Duration = Duration::from_millis(500);
 
-/// A server that has answered nothing for so long is not there: a vote that it has would count, and it would not give it.
+/// A server that has not responded for this long is considered down. As a voter it would count toward the quorum size
+/// without voting.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long one change of the membership may take.
+/// Timeout of one membership change.
 const CHANGE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Keeps the Raft membership equal to the recorded servers.
+/// The leader task that keeps the Raft membership in sync with the server records.
 pub struct MembersTask {
     pub replica: Replica,
 }
@@ -62,7 +63,7 @@ impl Task for MembersTask {
                             | MemberAction::Hold { node, .. }
                             | MemberAction::RemoveServer { node, .. } => Some(node.0),
                         };
-                        log::info!(action = %carrack_authority::error_text::variant_words(&action), node, "changing the membership");
+                        log::info!(action = %carrack_authority::error_text::variant_words(&action), node, "changing the Raft membership");
                     }
                     self.act(action, &observed.state, &status).await?;
                     Ok(Step::Acted)
@@ -88,7 +89,8 @@ impl MembersTask {
             }
             MemberAction::TransferLeadership { to } => self.replica.transfer_leadership(to, deadline).await?,
             MemberAction::RemoveFromRaft { node } => {
-                // Asked now: one that fell silent a moment ago would leave a change that cannot end, and no leader.
+                // Probe the voters now. If one has just gone down, the change could never commit and the cluster would
+                // lose its leader.
                 let answering = self.replica.answering().await;
                 let voters = &status.leadership.membership.voters;
                 if let Some(reason) = Staying::without(node, state, voters, |voter| answering.contains(voter)).hold() {
@@ -99,8 +101,8 @@ impl MembersTask {
             MemberAction::Hold { node, .. } => {
                 let voters = &status.leadership.membership.voters;
                 let staying = Staying::without(node, state, voters, |voter| answers(status, *voter));
-                // Planned a moment ago: if they answer by now, the next look removes it.
-                let reason = staying.hold().unwrap_or_else(|| "those that would stay were no majority just now".into());
+                // The plan may be outdated. If the voters respond by now, the next step removes the server.
+                let reason = staying.hold().unwrap_or_else(|| "a majority of the remaining voters was unreachable a moment ago".into());
                 return Err(not_yet(state, node, &reason));
             }
             MemberAction::RemoveServer { node, expected } => {
@@ -115,13 +117,14 @@ fn not_yet(state: &State, node: NodeId, reason: &str) -> StepError {
     format!("{} is not removed yet, keep it running: {reason}", name(state, node)).into()
 }
 
-/// Whether a voter is there, as the plan counts it.
+/// Returns whether the plan counts a voter as reachable.
 fn answers(status: &Status, voter: NodeId) -> bool {
     let known = || known_lag(status.replication.get(&voter)?);
     voter == status.leadership.node || known().is_some()
 }
 
-/// How many entries a server lacks that answers and has some: of another one nothing is known.
+/// Returns how many log entries a server is behind. Returns `None` if it has not responded recently or has not
+/// replicated any entry.
 fn known_lag(replication: &Replication) -> Option<u64> {
     let is_there = replication.answered.is_some_and(|ago| ago <= ANSWERED_WITHIN);
     (is_there && replication.matched.is_some()).then_some(replication.behind)

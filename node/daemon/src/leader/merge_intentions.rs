@@ -1,5 +1,5 @@
-//! Destinations that differ in letter case alone are one. Those that a release before has written under several names are merged, and the
-//! log says so.
+//! Merges the intentions of destinations whose names differ only in letter case. Such names denote the same
+//! destination, but older releases stored them separately. Each merge is logged.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
 
-/// Merges one destination after the other.
+/// The leader task that merges duplicate destinations, one per step.
 pub struct MergeIntentionsTask {
     pub replica: Replica,
 }
@@ -61,8 +61,7 @@ impl MergeIntentionsTask {
             destination = %name,
             merged = list(&merged),
             contradictions = list(&contradictions),
-            "intentions of one destination stood under names that differ in letter case alone, and are merged; where they contradicted \
-             each other the denial stays: look at `carrack intention list`"
+            "merged the intentions of destination names that differ only in letter case; where they conflicted, the deny intention was kept; review them with `carrack intention list`"
         );
         Ok(())
     }

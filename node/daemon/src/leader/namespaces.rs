@@ -1,4 +1,4 @@
-//! Deleted namespaces are forgotten when their last leaf has ended in every datacenter.
+//! Removes the record of a deleted namespace once its last leaf has expired in every datacenter.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,10 +12,10 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
-/// The shortest pause.
+/// Minimum interval between checks.
 const LOOK_SOON: Duration = Duration::from_secs(1);
 
-/// Frees the names of deleted namespaces.
+/// The leader task that makes the names of deleted namespaces available again.
 pub struct NamespacesTask {
     pub replica: Replica,
 }
@@ -46,7 +46,7 @@ impl Task for NamespacesTask {
                 let frees_name = matches!(command, Command::DeleteRole { .. });
                 let result = propose(&self.replica, command).await;
                 if failures.check(format_args!("namespace {namespace}"), result).is_some() && frees_name {
-                    log::info!(%namespace, "no unexpired leaf of the deleted namespace is left: its name is free");
+                    log::info!(%namespace, "the deleted namespace has no unexpired leaves left; its name can be reused");
                 }
             }
             failures.into_result(Step::Acted)

@@ -1,5 +1,5 @@
-//! Roots outside of the servers: the leader keeps the way to each provider open that has one, says in status when that of the active root
-//! fails, and follows a new root that appears there.
+//! Monitors external CA providers. The leader keeps a session alive with each provider that holds a root. It reports
+//! failures of the active root's provider in `status`, and rotates to a new root that appears in that provider.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -20,13 +20,13 @@ use futures::future::{BoxFuture, FutureExt, join, join_all};
 
 use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
 
-/// How often the provider is asked: a token that lives for a minute is renewed in time.
+/// Interval between provider health checks. It is short enough to renew a token with a TTL of one minute.
 const LOOK_AGAIN: Duration = Duration::from_secs(20);
 
-/// Where the servers hold the root there is nothing to look after, until that changes.
+/// Interval between checks while no external provider is in use. A change to the state wakes the task earlier.
 const REST: Duration = Duration::from_secs(3600);
 
-/// See the module.
+/// The leader task that monitors external CA providers.
 pub struct WatchProviderTask {
     pub replica: Replica,
     pub providers: Providers,
@@ -77,12 +77,12 @@ impl WatchProviderTask {
         let seen = self.providers.of(state, active)?.watch(Some(active)).await;
         Ok(seen.map_err(|error| {
             let until = issues_until(state, active);
-            format!("leaves are issued without it until {until}: {}", chain_of(&error))
+            format!("the CA provider's health check failed; leaves are issued without it until {until}: {}", chain_of(&error))
         })?)
     }
 
-    /// Keeps the access to providers whose roots may become active: a token that nobody renews would have ended by then. Nothing waits for one
-    /// that does not answer.
+    /// Keeps sessions alive with providers whose roots may become active. Otherwise their tokens would expire before
+    /// they are needed. Failures are only logged.
     async fn keep(&self, state: &State, others: &BTreeSet<&str>) {
         let keep = others.iter().map(|id| async move {
             let kept = match self.providers.named(state, id) {
@@ -90,7 +90,7 @@ impl WatchProviderTask {
                 Err(error) => Err(error),
             };
             if let Err(error) = kept {
-                log::debug!(provider = id, error = chain_of(&error), "the access to a CA provider is not kept");
+                log::debug!(provider = id, error = chain_of(&error), "cannot keep the session with a CA provider alive");
             }
         });
         join_all(keep).await;
@@ -98,17 +98,16 @@ impl WatchProviderTask {
 
     async fn follow(&self, state: &State, active: &Root, root: KeyId) -> Result<Step, StepError> {
         let provider = self.providers.of(state, active)?;
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let mut next = RootRequest::new(state, cluster, self.replica.log_time(), format!("next-{}", state.index()));
         next.history.adoption = Adoption::Required;
         // A rotation that cannot finish would block all others, and would start again after each rollback.
         provider.try_next(&next).await.map_err(|error| {
-            format!("carrack does not rotate to the provider's new root {root}: {}", chain_of(&error))
+            format!("cannot rotate to the provider's new root {root}: {}", chain_of(&error))
         })?;
         if !provider.can_cross_sign() || !can_bridge(&active.made) {
             return Err(format!(
-                "the CA provider `{}` has the new root {root}, and the active one cannot cross-sign it: `carrack ca rotate \
-                 --without-cross-signing` rotates to it all the same",
+                "the CA provider `{}` has the new root {root}, but the active root cannot cross-sign it; run `carrack ca rotate --without-cross-signing` to rotate anyway",
                 active.made.provider
             )
             .into());
@@ -123,12 +122,13 @@ impl WatchProviderTask {
             ack_timeout: ACK_TIMEOUT,
         };
         propose(&self.replica, Command::StartRotation(Box::new(request))).await?;
-        log::info!(%root, "a rotation begins: the CA provider has a new root");
+        log::info!(%root, "starting a rotation, because the CA provider has a new root");
         Ok(Step::Acted)
     }
 }
 
-/// The providers outside of the servers that have a root which is not active, or to which a rotation leads.
+/// Returns the external providers, other than the active root's, that hold a root in the trust bundle or are the target
+/// of a rotation.
 fn others(state: &State) -> BTreeSet<&str> {
     let roots = state.roots(Ca::Mesh);
     let active = roots.active().map(|active| active.made.provider.as_str());
@@ -139,14 +139,15 @@ fn others(state: &State) -> BTreeSet<&str> {
     state.outside_providers().map(|record| record.id.as_str()).filter(is_other).collect()
 }
 
-/// Until when every server of this datacenter can issue without its provider.
+/// Returns the time until which every server of this datacenter can issue leaves without the CA provider.
 fn issues_until(state: &State, active: &Root) -> Timestamp {
     let is_live = |phase: IssuerPhase| phase == IssuerPhase::Live;
     let live = state.issuers().filter(|issuer| is_live(issuer.phase) && issuer.root == active.made.id);
     live.map(|issuer| issuer.not_after).min().unwrap_or(state.now())
 }
 
-/// Whether a root that has appeared at the provider is rotated to: not one that the bundle has, and not one that an operator has taken back.
+/// Returns whether to rotate to a root that has appeared in the provider. Roots that are already in the trust bundle,
+/// and roots that an operator has rolled back, are skipped.
 fn is_followed(state: &State, active: &Root, root: &KeyId) -> bool {
     let is_known = state.roots(Ca::Mesh).find(root).is_some();
     let was_taken_back = state.taken_back().is_some_and(|taken| taken.rotation.root == Some(*root));

@@ -1,4 +1,4 @@
-//! A retired root leaves the bundle when nothing in any datacenter depends on it; its sealed key goes with it.
+//! Removes a retired root, and its sealed key, from the trust bundle once nothing in any datacenter depends on it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,17 +19,18 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
-/// The shortest pause: what is waited for ends at a whole second.
+/// Minimum interval between checks. Certificates expire on whole seconds.
 const LOOK_SOON: Duration = Duration::from_secs(1);
 
-/// Takes retired roots out of the bundle.
+/// The leader task that removes retired roots from the trust bundle.
 pub struct PruneTask {
     pub replica: Replica,
     pub providers: Providers,
 }
 
 impl PruneTask {
-    /// Has the provider give up what it has for a root. One that does not answer keeps no root in the bundle.
+    /// Releases the provider's resources for a root. A provider failure does not prevent the root's removal from the
+    /// trust bundle.
     async fn leave(&self, state: &State, id: &KeyId) {
         let Some(root) = state.roots(Ca::Mesh).find(id) else { return };
         let left = match self.providers.of(state, root) {
@@ -38,7 +39,7 @@ impl PruneTask {
         };
         if let Err(error) = left {
             let (root, error) = (id, chain_of(&error));
-            log::warn!(%root, error, "the provider of a root that leaves the bundle keeps what it has for it: delete it there");
+            log::warn!(%root, error, "the CA provider could not release a root that is being removed from the trust bundle; delete the root in the provider manually");
         }
     }
 }
@@ -65,7 +66,7 @@ impl Task for PruneTask {
                 self.leave(&observed.state, root).await;
                 let result = propose(&self.replica, Command::PruneRoot { root: *root, expected: *expected }).await;
                 if failures.check(format_args!("root {root}"), result).is_some() {
-                    log::info!(%root, "nothing depends on the retired root any more: it has left the bundle");
+                    log::info!(%root, "removed the retired root from the trust bundle, because nothing depends on it any longer");
                 }
             }
             let (drained, is_draining) = compromised(&observed.state);
@@ -73,11 +74,11 @@ impl Task for PruneTask {
                 let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
                 let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;
                 if failures.check(format_args!("root {root}"), result).is_some() {
-                    log::warn!(%root, "no leaf in use is under the compromised root any more: it has left the bundle");
+                    log::warn!(%root, "removed the compromised root from the trust bundle, because no leaf in use depends on it any longer");
                 }
             }
             if is_draining {
-                // Nobody is told when a leaf is issued anew.
+                // Poll, because no watch fires when a leaf is reissued.
                 return failures.into_result(Step::Idle(LOOK_SOON));
             }
             let pause = look_again.map_or(LOOK_AGAIN, |at| at.since(now).clamp(LOOK_SOON, LOOK_AGAIN));

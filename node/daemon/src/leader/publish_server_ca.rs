@@ -1,5 +1,5 @@
-//! The server CA's roots go to the Kubernetes clusters whose auth methods ask for them, and go there again when they change, or somebody has
-//! changed them there.
+//! Publishes the server CA's roots to the Kubernetes clusters whose auth methods request it. The roots are published
+//! again when they change, and periodically in case the ConfigMap was modified.
 
 use std::{
     collections::BTreeMap,
@@ -19,23 +19,24 @@ use tokio::time::Instant;
 
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task};
 
-/// How often the roots are sent again that have not changed.
+/// Interval at which unchanged roots are published again.
 const AGAIN: Duration = Duration::from_secs(600);
-/// How long it rests between two looks.
+/// Interval between checks.
 const REST: Duration = Duration::from_secs(10);
-/// Concurrent requests to one cluster. Logins share its connections, so this is well below their limit.
+/// Maximum number of concurrent requests to one cluster. Logins share the same connections, so this is well below their
+/// concurrency limit.
 const NAMESPACES_AT_ONCE: usize = 16;
 
-/// The task's name in status.
+/// The name of this task in `status`.
 pub const NAME: &str = "publish the server CA in Kubernetes";
 
-/// What was sent to one namespace of one cluster, and when.
+/// The roots that were last published to one namespace of one cluster, and the time of that.
 struct Sent {
     roots: String,
     at: Instant,
 }
 
-/// Keeps the ConfigMaps fresh.
+/// The leader task that keeps the server CA ConfigMaps up to date.
 pub struct PublishServerCaTask {
     kubernetes: Arc<Kubernetes>,
     sent: Mutex<BTreeMap<(Name, String), Sent>>,
@@ -51,7 +52,8 @@ impl PublishServerCaTask {
         sent.get(place).is_none_or(|sent| sent.roots != roots || sent.at.elapsed() >= AGAIN)
     }
 
-    /// Publishes to each namespace of the method that is due. Returns the items that failed, each with its error.
+    /// Publishes the roots to each of the auth method's namespaces that is due. Returns the items that failed, each
+    /// with its error.
     async fn publish_all(&self, method: &AuthMethod, roots: &str) -> Vec<(String, String)> {
         let name = &method.name;
         let settings = match Settings::stored(&method.config) {
@@ -104,7 +106,7 @@ impl Task for PublishServerCaTask {
                 failures.add(item, error);
             }
             let Some(summary) = failures.summary() else { return Ok(Step::Idle(REST)) };
-            Err(format!("pods may not find the current server CA: {summary}").into())
+            Err(format!("pods may not have the current server CA: {summary}").into())
         }
         .boxed()
     }

@@ -1,5 +1,5 @@
-//! The tokens with which Kubernetes is asked are sealed to the servers as they are now: a new one can ask, a removed one can read nothing.
-//! The task also reports token files that are no longer renewed.
+//! Reseals Kubernetes reviewer tokens to the current set of servers, so that a new server can use them and a removed
+//! server cannot decrypt them. The task also reports token files that are no longer being renewed.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
-/// The task's name in status.
+/// The name of this task in `status`.
 pub const NAME: &str = "maintain reviewer tokens";
 
-/// Keeps every reviewer's token readable by each server, and by no other.
+/// The leader task that keeps every reviewer token sealed to exactly the current servers.
 pub struct ReviewersTask {
     pub replica: Replica,
     pub kubernetes: Arc<Kubernetes>,
@@ -59,7 +59,7 @@ impl ReviewersTask {
         Ok(Step::Acted)
     }
 
-    /// The method with its token for these servers; `None`: it is so already.
+    /// Returns the auth method with its token sealed to `recipients`, or `None` if no resealing is needed.
     fn resealed(
         &self,
         method: &AuthMethod,
@@ -71,7 +71,7 @@ impl ReviewersTask {
         }
         let of = |why: String| format!("its ServiceAccountJWT: {why}");
         let token = self.kubernetes.unsealed(&method.name, &settings).map_err(|trouble| of(trouble.to_string()))?;
-        let token = token.ok_or("the settings have no token")?;
+        let token = token.ok_or("the settings contain no reviewer token")?;
         let sealed = self.kubernetes.seal(&token, recipients.to_vec()).map_err(of)?;
         let config = serde_json::to_string(&Settings { token: Some(sealed), ..settings })?;
         Ok(Some(AuthMethod { config, ..method.clone() }))

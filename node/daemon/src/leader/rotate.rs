@@ -1,5 +1,6 @@
-//! The rotation of the mesh CA's root, one step at a time: the new root is made, published and bridged, and activated when everybody who
-//! can be reached has it. In a secondary: issuing follows the primary's activation when its own agents and servers are ready.
+//! Rotates the mesh CA's root, one step at a time. The new root is created, published and cross-signed. It is activated
+//! once every reachable participant has it. A secondary datacenter switches to the root that the primary has activated
+//! once its own agents and servers are ready.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,19 +22,20 @@ use crate::server::{
     reconciler::{Runs, Step, StepError, Task, propose},
 };
 
-/// The name of this task in status.
+/// The name of this task in `status`.
 pub const ROTATE: &str = "rotate the root";
 
-/// How often it is looked again at who answers: nobody is told when a server has been silent for long enough.
+/// Interval for polling which servers are reachable. No event signals that a server has been down for long enough to be
+/// skipped.
 const LOOK_AT_SILENCE: Duration = Duration::from_secs(5);
 
-/// Takes the steps of a rotation.
+/// The leader task that executes the steps of a root rotation.
 pub struct RotateTask {
     pub replica: Replica,
     pub providers: Providers,
     pub entropy: Arc<dyn Entropy>,
     pub presence: Arc<Presence>,
-    /// This server's refresh hint, if partners poll it.
+    /// The refresh hint of this server's bundle endpoint, if federation partners poll it.
     pub polled_refresh_hint: Option<Duration>,
 }
 
@@ -67,7 +69,7 @@ impl Task for RotateTask {
             let (state, absent) = (&observed.state, self.presence.absent(&self.replica));
             if let Some(activation) = follow(state, &absent) {
                 propose(&self.replica, Command::FollowActivation { activation }).await?;
-                log::info!(activation, "this datacenter issues under the root that the primary has activated");
+                log::info!(activation, "this datacenter now issues leaves under the root that the primary has activated");
                 return Ok(Step::Acted);
             }
             let now = self.replica.log_time();
@@ -75,7 +77,7 @@ impl Task for RotateTask {
                 self.expect_bridge(state, &request)?;
                 let why = request.cause.as_str();
                 propose(&self.replica, Command::StartRotation(Box::new(request))).await?;
-                log::info!(why, "a rotation begins by itself");
+                log::info!(why, "starting an automatic root rotation");
                 return Ok(Step::Acted);
             }
             let next = rotate(state, now, &absent, self.polled_refresh_hint);
@@ -90,7 +92,8 @@ impl Task for RotateTask {
 }
 
 impl RotateTask {
-    /// Without a bridge verifiers fail: only an operator decides to leave a provider that cannot cross-sign.
+    /// Fails if an automatic rotation needs a cross-signed certificate that the provider cannot create. Verifiers fail
+    /// without one, so only an operator may decide to skip it.
     fn expect_bridge(&self, state: &State, request: &RotationRequest) -> Result<(), StepError> {
         let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
         if let Some(obstacle) = self.providers.schedule_obstacle(state).filter(|_| request.is_bridged) {
@@ -101,8 +104,7 @@ impl RotateTask {
         }
         let why = request.cause.as_str();
         Err(format!(
-            "a rotation is due ({why}), but the CA provider `{}` cannot cross-sign the next root: `carrack ca rotate --without-cross-signing` \
-             begins it all the same, `carrack ca schedule` changes when one is due",
+            "a rotation is due ({why}), but the CA provider `{}` cannot cross-sign the next root; run `carrack ca rotate --without-cross-signing` to rotate anyway, or change the schedule with `carrack ca schedule`",
             active.made.provider
         )
         .into())
@@ -117,7 +119,7 @@ impl RotateTask {
             Rotate::Activate { root, expected, expected_active } => {
                 let command = Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active };
                 propose(&self.replica, command).await?;
-                log::info!(%root, "leaves are issued under another root");
+                log::info!(%root, "activated the new root; leaves are now issued under it");
                 Ok(())
             }
             Rotate::Abandon { rotation, begins_at } => {
@@ -125,15 +127,13 @@ impl RotateTask {
                 log::warn!(
                     %rotation,
                     %begins_at,
-                    "the rotation is given up, and the active root stays: the new one was made while the clocks were ahead, and is not valid \
-                     yet. After a compromise or by the schedule, the next one begins by itself; otherwise repeat the `carrack ca rotate` or \
-                     `carrack ca config` that began this one"
+                    "the rotation was abandoned, and the active root is unchanged: the new root was created while the clocks were ahead, and is not valid yet. A scheduled rotation or one after a compromise restarts automatically; otherwise repeat the `carrack ca rotate` or `carrack ca config` command that started it"
                 );
                 Ok(())
             }
             Rotate::Finish { rotation, expected } => {
                 propose(&self.replica, Command::FinishRotation { rotation, expected }).await?;
-                log::info!(%rotation, "the rotation is over: agents renew the leaves under the retired root");
+                log::info!(%rotation, "the rotation is complete; agents are renewing the leaves that were issued under the retired root");
                 Ok(())
             }
         }
@@ -149,12 +149,12 @@ impl RotateTask {
     ) -> Result<(), StepError> {
         let provider = self.providers.named(state, provider).map_err(|error| {
             format!(
-                "rotation {rotation} wants a root of another CA provider: {error}; `carrack ca rollback` takes it back"
+                "rotation {rotation} needs a root from another CA provider: {error}; run `carrack ca rollback` to cancel the rotation"
             )
         })?;
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let active = state.roots(Ca::Mesh).active().map(|active| self.providers.of(state, active)).transpose();
-        // Without the former provider there is no bridge, and the root can be made all the same.
+        // If the previous provider is unavailable, cross-signing is impossible, but the root can still be created.
         let is_named_by_sha1 = active.ok().flatten().is_some_and(|active| active.bridges_by_request());
         let request = RootRequest {
             key_kind,
@@ -164,15 +164,15 @@ impl RotateTask {
         let root = Box::new(provider.make_root(request).await?);
         let id = root.id;
         propose(&self.replica, Command::PublishRotationRoot { rotation, expected, root }).await?;
-        log::info!(%rotation, root = %id, "the new root is in the bundle");
+        log::info!(%rotation, root = %id, "published the new root in the trust bundle");
         Ok(())
     }
 
     async fn bridge(&self, state: &State, root: KeyId, expected: Revision, signed_by: KeyId) -> Result<(), StepError> {
         let roots = state.roots(Ca::Mesh);
-        let gone = "a root has left the bundle since it was observed";
+        let gone = "a root was removed from the trust bundle after this step was planned";
         let (former, new) = (roots.find(&signed_by).ok_or(gone)?, roots.find(&root).ok_or(gone)?);
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let provider = self.providers.of(state, former)?;
         let request = match provider.bridges_by_request() {
             true => self.providers.of(state, new)?.request_bridge(new, &cluster.trust_domain).await?,
@@ -187,7 +187,7 @@ impl RotateTask {
         };
         let bridge = Box::new(provider.cross_sign(former, wanted).await?);
         propose(&self.replica, Command::BridgeRoot { root, expected, bridge }).await?;
-        log::info!(%root, %signed_by, "the active root has cross-signed the new one");
+        log::info!(%root, %signed_by, "the active root has cross-signed the new root");
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! What is sealed follows the servers: a new one gets its slots before it is promoted, a removed one loses them.
+//! Reseals secrets when the set of servers changes. A new server becomes a recipient before it is promoted to voter,
+//! and a removed server stops being one.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
-/// Keeps root keys and the settings of CA providers openable by each server, and by no other.
+/// The leader task that keeps root keys and CA provider settings sealed to exactly the current servers.
 pub struct SealTask {
     pub replica: Replica,
     pub builtin: Arc<BuiltinProvider>,

@@ -1,4 +1,5 @@
-//! The server CA's root is replaced, and the former one leaves the bundle when no server that answers shows a certificate of its.
+//! Replaces the server CA's root. The previous root is removed from the trust bundle once no reachable server presents
+//! a certificate issued under it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,12 +19,12 @@ use crate::server::{
     reconciler::{Runs, Step, StepError, Task, propose},
 };
 
-/// How often it is looked again at who answers.
+/// Interval for polling which servers are reachable.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// The same while a former root is still in the bundle.
+/// The shorter polling interval while a previous root is still in the trust bundle.
 const LOOK_SOON: Duration = Duration::from_secs(5);
 
-/// Keeps the server CA's root young.
+/// The leader task that replaces the server CA's root before it expires.
 pub struct ServerCaTask {
     pub replica: Replica,
     pub builtin: Arc<BuiltinProvider>,
@@ -49,11 +50,11 @@ impl Task for ServerCaTask {
             match server_ca(state, now, &self.presence.absent(&self.replica)) {
                 Some(ServerCa::Replace) => {
                     propose(&self.replica, replacement(&self.builtin, state, now)?).await?;
-                    log::info!("the server CA has a new root: the retired one was about to expire");
+                    log::info!("replaced the server CA's root, which was about to expire");
                 }
                 Some(ServerCa::Prune { root, expected }) => {
                     propose(&self.replica, Command::PruneServerRoot { root, expected }).await?;
-                    log::info!(%root, "no server uses a certificate under the server CA's retired root: it has left the bundle");
+                    log::info!(%root, "removed the server CA's retired root from the trust bundle, because no server uses a certificate issued under it");
                 }
                 None => {
                     let is_draining = state.roots(Ca::Server).bundle().len() > 1;
@@ -66,8 +67,8 @@ impl Task for ServerCaTask {
     }
 }
 
-/// Like [`operator_replacement`], but fails if the active root has expired. If the clocks are wrong, a root without a cross-signed
-/// certificate cuts off every client for good, so only an operator may decide on it.
+/// Like [`operator_replacement`], but fails if the active root has expired. If the clocks are wrong, a root without a
+/// cross-signed certificate locks out every client permanently, so only an operator may make that decision.
 pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
     if let Some(expired) = expired_at(state, now) {
         let remedy = "If the servers' clocks are correct, replace it with `carrack ca rotate --server-ca` on a server";
@@ -76,10 +77,10 @@ pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> 
     operator_replacement(builtin, state, now)
 }
 
-/// The command that puts another root in the place of the active one, made on this server. The new root is cross-signed unless the
-/// active one has expired.
+/// Generates a new server CA root on this server, and returns the command that replaces the active root with it. The
+/// new root is cross-signed unless the active one has expired.
 pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
-    let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+    let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
     let former = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
     let seal_to = SealTo { slots: state.sealing_slots(), recovery: cluster.recovery.clone() };
     let root = if expired_at(state, now).is_some() {

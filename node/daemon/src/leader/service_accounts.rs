@@ -1,4 +1,5 @@
-//! The token of a login ends with its service account: the leader asks Kubernetes which accounts still stand, some at a time, all the time.
+//! Deletes the tokens from Kubernetes logins when their service account is deleted. The leader continuously checks, in
+//! small batches, that the accounts still exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,26 +16,27 @@ use tokio::time::Instant;
 
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
-/// How many accounts are asked for at once, and how long it rests after that: at most so many requests a second.
+/// The number of service accounts that are checked per batch, and the delay between batches. Together they limit the
+/// request rate.
 const ACCOUNTS_AT_ONCE: usize = 16;
 const REST: Duration = Duration::from_secs(1);
-/// How often each account is asked for, where they are few.
+/// Minimum duration of a round, and thus the check interval of each account if there are few.
 const ROUND: Duration = Duration::from_secs(15);
-/// After this many requests in a row without a usable response, a method's remaining accounts wait for the next round. Otherwise the
-/// timeouts of one unreachable cluster would delay the other clusters for hours.
+/// After this many consecutive requests without a usable response, an auth method's remaining accounts are postponed to
+/// the next round. Otherwise the timeouts of one unreachable cluster would delay the other clusters for hours.
 const UNANSWERED_MAX: usize = 2 * ACCOUNTS_AT_ONCE;
 
-/// The task's name in status.
+/// The name of this task in `status`.
 pub const NAME: &str = "end logins with their accounts";
 
-/// One account of a method's logins, with their tokens.
+/// A service account that has logged in through an auth method, with the tokens from those logins.
 struct Seen {
     method: Name,
     account: Account,
     tokens: Vec<AccessorId>,
 }
 
-/// A round through all of them.
+/// The progress of one pass over all service accounts.
 #[derive(Default)]
 struct Round {
     begun: Option<Instant>,
@@ -69,7 +71,7 @@ impl Round {
     }
 }
 
-/// Deletes the tokens of accounts that are gone, or have been made anew.
+/// The leader task that deletes the tokens of service accounts that were deleted or recreated.
 pub struct AccountsTask {
     replica: Replica,
     kubernetes: Arc<Kubernetes>,
@@ -81,7 +83,7 @@ impl AccountsTask {
         Self { replica, kubernetes, round: Mutex::default() }
     }
 
-    /// The accounts that are asked for now; none: it rests until the next round.
+    /// Returns the next batch of accounts to check, or the time to wait until the next round.
     fn next(&self, state: &State) -> Result<Vec<Seen>, Duration> {
         let mut round = self.round();
         if round.left.is_empty() {
@@ -122,11 +124,11 @@ impl AccountsTask {
             Ok(true) | Err(Trouble::Busy) => Ok(()),
             Ok(false) => {
                 let (method, count) = (seen.method.as_str(), seen.tokens.len());
-                log::info!(method, account = %seen.account, count, "a service account was deleted, and with it the tokens of its logins");
+                log::info!(method, account = %seen.account, count, "a service account was deleted; deleting the tokens from its logins");
                 for &accessor in &seen.tokens {
                     let deleted = propose(&self.replica, Command::DeleteToken { accessor }).await;
                     deleted.map_err(|error| {
-                        format!("it was deleted, but deleting its tokens failed: {}", chain_of(&*error))
+                        format!("the service account was deleted, but deleting its tokens failed: {}", chain_of(&*error))
                     })?;
                 }
                 Ok(())
@@ -159,7 +161,7 @@ impl Task for AccountsTask {
             );
         }
         let summary = failures.summary()?;
-        Some(format!("it is not known whether service accounts that have logged in still stand: {summary}"))
+        Some(format!("cannot check whether service accounts that have logged in still exist: {summary}"))
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
@@ -176,7 +178,7 @@ impl Task for AccountsTask {
     }
 }
 
-/// The accounts whose logins have tokens.
+/// Returns the service accounts that have tokens from logins.
 fn seen(state: &State) -> Vec<Seen> {
     let mut found: BTreeMap<(Name, Account), Vec<AccessorId>> = BTreeMap::new();
     for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {

@@ -1,4 +1,5 @@
-//! The leader answers requests in the log: server certificates from the server CA, issuers from the mesh CA's provider.
+//! Signs the pending requests in the replicated state. The server CA signs server certificates, and the mesh CA's
+//! provider signs issuers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +21,10 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
 
-/// How long a server certificate lives: it is renewed at half of it.
+/// The lifetime of a server certificate. It is renewed after half of this time.
 pub const SERVER_CERTIFICATE_TTL: Duration = Duration::from_secs(30 * 86_400);
 
-/// Signs what servers ask for.
+/// The leader task that signs the servers' certificate and issuer requests.
 pub struct SignTask {
     pub replica: Replica,
     pub entropy: Arc<dyn Entropy>,
@@ -51,7 +52,7 @@ impl Task for SignTask {
 }
 
 impl SignTask {
-    /// Signs every request. One that cannot be signed does not keep the others waiting.
+    /// Signs every pending request. A request that fails does not block the others.
     async fn sign_all(&self, state: &State) -> Result<Step, StepError> {
         let (certificates, issuers) = (server_certificates(state), issuers(state));
         if certificates.is_empty() && issuers.is_empty() {
@@ -70,7 +71,7 @@ impl SignTask {
     }
 
     async fn sign_server(&self, state: &State, wanted: SignServerCertificate) -> Result<(), StepError> {
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let csr = VerifiedServerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
         let to_sign = ServerToSign {
             csr,
@@ -94,11 +95,11 @@ impl SignTask {
     }
 
     async fn sign_issuer(&self, state: &State, wanted: SignIssuer) -> Result<(), StepError> {
-        let cluster = state.cluster().ok_or("the datacenter has not begun")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let csr = VerifiedIssuerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
         if *csr.trust_domain() != cluster.trust_domain {
             let (theirs, ours) = (csr.trust_domain(), &cluster.trust_domain);
-            return Err(format!("its CSR is for the trust domain {theirs}, this one is {ours}").into());
+            return Err(format!("its CSR is for the trust domain {theirs}, but this cluster's trust domain is {ours}").into());
         }
         let ttl = state.ca_config().config.intermediate_ttl;
         let (now, ttl) = state.clock().life_of_ca(self.replica.log_time(), ttl);

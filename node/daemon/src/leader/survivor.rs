@@ -1,4 +1,5 @@
-//! A server that goes on alone removes the others from the records, so that they are told so if they ever come back.
+//! After quorum loss, a server that continues as the sole survivor removes the other servers from the replicated state.
+//! If they ever return, they learn that they were removed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,10 +10,11 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
 
-/// When it is looked again at a directory that asks for nothing any more.
+/// Interval between checks once the data directory no longer requests a recovery.
 const LOOK_AGAIN: Duration = Duration::from_secs(3600);
 
-/// See the module. It runs only after a start for which an operator has asked for it, until it has done its work.
+/// The leader task that removes lost servers. It runs only after an operator has started the server as the sole
+/// survivor, and only until the other servers are removed.
 pub struct SurvivorTask {
     pub me: NodeId,
     pub replica: Replica,
@@ -39,7 +41,7 @@ impl Task for SurvivorTask {
             }
             let mut others = observed.state.members().filter(|member| member.node != self.me && !member.is_leaving);
             let Some(other) = others.next() else {
-                // From now on servers may join: they must not be taken for lost ones at the next start.
+                // New servers may join from now on, and must not be mistaken for lost ones after a restart.
                 self.data.has_gone_on_alone()?;
                 return Ok(Step::Acted);
             };

@@ -1,4 +1,4 @@
-//! The proxy's client of the local agent: it watches the proxy's certificate and requests authorization decisions.
+//! The proxy's client for the local agent. It watches the proxy's certificate and requests authorization decisions.
 
 use std::{
     path::PathBuf,
@@ -39,33 +39,34 @@ use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Chan
 use super::ProxyPorts;
 use crate::server::grpc_client::{connect, reason, within};
 
-/// Where a question to the agent may name the service, if its proxy serves several.
+/// The context extension that names the destination service in an authorization request, for a proxy that serves
+/// several.
 pub const SERVICE: &str = "carrack.service";
-/// In the question about a connection that was decided on before: it is none more.
+/// The context extension that marks the recheck of an open connection, so that it is not counted as a new one.
 pub const AGAIN: &str = "carrack.again";
-/// Before the agent is asked again after it has not answered.
+/// Delay before retrying a failed request to the agent.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
-/// How long the agent may take to decide: longer than it asks its server.
+/// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.
 const DECIDED_WITHIN: Duration = Duration::from_secs(8);
 
-/// The agent, as one proxy sees it.
+/// A proxy's client for the local agent.
 pub(super) struct Agent {
     socket: PathBuf,
-    /// Which service it is to be, if it may be several.
+    /// The service to represent, if the agent provides several identities.
     wanted: Option<Name>,
-    /// The namespace that the user named, unless it is `default`.
+    /// The namespace that the user specified, unless it is `default`.
     namespace: Option<Name>,
     ports: ProxyPorts,
     mesh: Mesh,
-    /// The service that it is, once it has a leaf.
+    /// The service that the proxy represents, once it has a leaf.
     service: watch::Sender<Option<Name>>,
-    /// The connection, while the agent answers.
+    /// The connection to the agent, while the agent is reachable.
     channel: watch::Sender<Option<Channel>>,
-    /// Why there was none the last time.
+    /// The last error from the agent or from connecting to it.
     trouble: Mutex<String>,
 }
 
-/// What the agent says about a client.
+/// The agent's authorization decision for a client.
 pub(super) struct Verdict {
     pub(super) is_allowed: bool,
     pub(super) reason: String,
@@ -83,14 +84,14 @@ impl Agent {
         &self.mesh
     }
 
-    /// The service that this proxy is; waits for its leaf.
+    /// Returns the service that this proxy represents. Waits until the proxy has its leaf.
     pub(super) async fn service(&self) -> Name {
         let mut service = self.service.subscribe();
         loop {
             if let Some(service) = service.borrow_and_update().clone() {
                 return service;
             }
-            // Its sender is this agent's own.
+            // This cannot fail, because `self` owns the sender.
             drop(service.changed().await);
         }
     }
@@ -100,13 +101,13 @@ impl Agent {
         let mut said = String::new();
         loop {
             let why = match self.follow_once(&mut said).await {
-                Ok(()) => "it has ended the stream".to_owned(),
+                Ok(()) => "the agent ended the stream".to_owned(),
                 Err(status) => reason(&status),
             };
             self.trouble().clone_from(&why);
             if why != said {
                 let socket = self.socket.display();
-                log::warn!("the agent at {socket} gives this proxy no leaf, and is asked again: {why}");
+                log::warn!("cannot get a certificate from the agent at {socket}; retrying: {why}");
                 said = why;
             }
             sleep(RETRY).await;
@@ -125,7 +126,8 @@ impl Agent {
     }
 
     async fn follow_once(&self, said: &mut String) -> Result<(), Status> {
-        // Decisions must not depend on issuance: open connections are denied also while the agent cannot provide a certificate.
+        // Authorization must not depend on issuance: open connections must be deniable even while the agent cannot
+        // provide a certificate.
         let connected = self.connect().await;
         self.channel.send_replace(connected.as_ref().ok().cloned());
         let (channel, request) = (connected?, workload_request(X509svidRequest {}));
@@ -145,7 +147,7 @@ impl Agent {
         }
     }
 
-    /// The requested identity, spelled as the user would type it.
+    /// Describes the requested identity as the user would type it.
     fn describe_wanted(&self) -> String {
         match (&self.wanted, &self.namespace) {
             (Some(wanted), Some(_)) => format!("{}/{}", wanted.namespace(), wanted.local()),
@@ -155,7 +157,7 @@ impl Agent {
         }
     }
 
-    /// Takes over the leaf of the wanted service.
+    /// Installs the leaf of the requested service.
     fn take(&self, svids: Vec<X509svid>) -> Result<(), Status> {
         let is_it = |svid: &X509svid| {
             let service = service_of(&svid.spiffe_id);
@@ -168,14 +170,13 @@ impl Agent {
             (Some(_), Some(_)) => {
                 let names = names.join(", ");
                 return Err(Status::failed_precondition(format!(
-                    "this program may be {names}: choose one with --service"
+                    "this process has several identities ({names}); choose one with --service"
                 )));
             }
             (None, _) => {
                 let wanted = self.describe_wanted();
                 return Err(Status::failed_precondition(format!(
-                    "this program is {}, not {wanted}. A binding rule that came after its login counts from the next one on: delete the login's \
-                     token, which `carrack acl token list` shows",
+                    "this process has the identity {}, not {wanted}. A binding rule that was created after the process logged in applies only to the next login; delete the login's token, which `carrack acl token list` shows",
                     names.join(", ")
                 )));
             }
@@ -189,8 +190,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Asks whether a client may reach the service.
-    /// `is_open`: it was let in before.
+    /// Requests a decision on whether a client may connect to the service. `is_open` marks the recheck of an open
+    /// connection.
     pub(super) async fn decide(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
         let away = || Status::unavailable(format!("the agent is unreachable: {}", self.trouble()));
         let channel = self.channel.borrow().clone().ok_or_else(away)?;
@@ -209,12 +210,12 @@ impl Agent {
         Ok(Verdict { is_allowed: status.code == 0, reason: status.message })
     }
 
-    /// Says when clients that were let in have to be asked about again.
+    /// Opens a stream that signals when open connections must be authorized again.
     pub(super) async fn changes(&self, service: &Name) -> Result<Streaming<Change>, Status> {
         let mut channels = self.channel.subscribe();
-        // Its sender is this agent's own.
+        // This cannot fail, because `self` owns the sender.
         let channel = channels.wait_for(Option::is_some).await.ok().and_then(|channel| channel.clone());
-        let channel = channel.ok_or_else(|| Status::unavailable("this proxy ends"))?;
+        let channel = channel.ok_or_else(|| Status::unavailable("the proxy is shutting down"))?;
         let question = ChangesRequest { service: service.to_string() };
         Ok(ConnectionsClient::new(channel).changes(question).await?.into_inner())
     }
@@ -248,7 +249,7 @@ fn key(svid: &X509svid) -> Result<SecretKey, Status> {
     AwsLcKeyMaker.import(&pem).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Text in URL encoding, as Envoy passes certificates on.
+/// Percent-encodes text, as Envoy does when it forwards certificates.
 fn in_url(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len() + text.len() / 8);
     for byte in text.bytes() {
@@ -261,5 +262,5 @@ fn in_url(text: &str) -> String {
     encoded
 }
 
-/// The agent of a proxy is asked by several tasks.
+/// An agent client that the proxy's tasks share.
 pub(super) type SharedAgent = Arc<Agent>;

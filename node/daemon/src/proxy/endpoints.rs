@@ -1,5 +1,5 @@
-//! Chooses among the addresses of an upstream, or of the local program. A failed address is skipped for a growing interval. A slow attempt
-//! does not block the next address, as in Happy Eyeballs (RFC 8305).
+//! Selects among the addresses of an upstream or of the local program. A failed address is skipped with exponential
+//! backoff. A slow attempt does not block the next address, as in Happy Eyeballs (RFC 8305).
 
 use std::{
     collections::BTreeMap,
@@ -22,25 +22,25 @@ use tokio::{
 
 use super::REMOTES_MAX;
 
-/// The limit for one TCP connection attempt, and for one DNS lookup.
+/// Timeout of one TCP connection attempt, and of one DNS lookup.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limit for all attempts of one connection.
+/// Total timeout for all attempts of one connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The next address is tried after this delay, while the previous attempts continue (RFC 8305 section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// How long a failed address is skipped at first. The interval doubles with each failed retry.
+/// Initial time for which a failed address is skipped. It doubles with each failed retry.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 /// How long the result of a DNS lookup is reused. The system's resolver does not report TTLs.
 const LOOKUP_TTL: Duration = Duration::from_secs(1);
-/// The most failures that one error message lists.
+/// Maximum number of failures that one error message lists.
 const REPORTED_FAILURES_MAX: usize = 4;
 
 /// The order in which healthy addresses are used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Selection {
     RoundRobin,
-    /// The first one, in the resolver's order.
+    /// Always the first healthy address, in the resolver's order.
     First,
 }
 
@@ -84,19 +84,20 @@ struct Health {
 
 struct State {
     hosts: Vec<Host>,
-    /// Only for addresses that are in `hosts`.
+    /// The health of each address. It only contains addresses that are in `hosts`.
     health: BTreeMap<SocketAddr, Health>,
     picks: u64,
 }
 
 impl State {
-    /// The start of the most recent lookup that is still running.
+    /// Returns the start time of the most recent DNS lookup that is still running.
     fn lookup_running_since(&self) -> Option<Instant> {
         let since = |host: &Host| if let Lookup::RunningSince(since) = host.lookup { Some(since) } else { None };
         self.hosts.iter().filter_map(since).max()
     }
 
-    /// Chooses an address that is not in `tried`. An address that is down comes last, so an upstream is never given up entirely.
+    /// Chooses an address that is not in `tried`. Addresses that are down come last but stay eligible, so an upstream
+    /// is never given up entirely.
     fn pick(&mut self, selection: Selection, tried: &[SocketAddr]) -> Option<SocketAddr> {
         let now = Instant::now();
         let untried = self.hosts.iter().flat_map(|host| &host.addresses).filter(|address| !tried.contains(address));
@@ -108,7 +109,7 @@ impl State {
         self.picks += 1;
         let health = self.health.entry(address).or_default();
         health.picked = self.picks;
-        // This connection is the retry. The others keep skipping the address unless it succeeds.
+        // This connection probes the address. Other connections keep skipping it unless the probe succeeds.
         if let Some((_, mut backoff)) = health.down.filter(|(retry_at, _)| now >= *retry_at) {
             health.down = Some((now + backoff.next_delay(), backoff));
         }
@@ -230,7 +231,8 @@ impl Endpoints {
         }
     }
 
-    /// Lookups run in their own tasks, so that their results outlive the connection that started them.
+    /// Starts the DNS lookups that are due. Each runs in its own task, so that its result outlives the connection that
+    /// started it.
     fn start_lookups(self: &Arc<Self>) {
         let now = Instant::now();
         for (index, host) in self.lock().hosts.iter_mut().enumerate() {

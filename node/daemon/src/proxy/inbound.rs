@@ -1,4 +1,5 @@
-//! Clients of the service: each shows its leaf, the agent decides, and is asked again when something changes by which it has decided.
+//! The inbound side of the proxy. Each client presents its leaf, and the agent authorizes the connection. Open
+//! connections are authorized again whenever the data behind the decision changes.
 
 use std::{
     collections::BTreeMap,
@@ -30,17 +31,17 @@ use super::{
     relay::relay,
 };
 
-/// Before the agent is asked again after it has not answered, and after the system has refused to accept.
+/// Delay before retrying after a failed request to the agent, or after an `accept` error.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// A client that was let in, or is being asked about.
+/// A client connection that is established or waiting for authorization.
 struct Open {
     peer: MeshPeer,
-    /// Why it has to go; empty: it has not.
+    /// The reason for closing the connection. Empty while it may stay open.
     ended: watch::Sender<String>,
 }
 
-/// The service, to others.
+/// The listener through which other services reach the local program.
 pub(super) struct Inbound {
     agent: SharedAgent,
     service: Name,
@@ -51,7 +52,7 @@ pub(super) struct Inbound {
     metrics: Arc<ProxyMetrics>,
 }
 
-/// The place of a client among the open ones.
+/// A guard that removes a connection from the set of open connections when dropped.
 struct Entered<'a> {
     inbound: &'a Inbound,
     number: u64,
@@ -79,7 +80,7 @@ impl Inbound {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Serves clients until it is dropped.
+    /// Serves clients until the future is dropped.
     pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
         tokio::join!(self.accept(listener), self.ask_again());
     }
@@ -87,7 +88,7 @@ impl Inbound {
     async fn accept(self: &Arc<Self>, mut listener: Box<dyn RelayListener>) {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            // While there is none, clients wait in the listener's backlog.
+            // At the connection limit, clients wait in the listener's backlog.
             let place = places.clone().acquire_owned().await;
             match listener.accept().await {
                 Ok((stream, from)) => {
@@ -95,12 +96,12 @@ impl Inbound {
                     tokio::spawn(async move {
                         let _place = place;
                         if let Err(error) = inbound.serve(stream).await {
-                            log::debug!(%from, %error, "a client's connection has ended");
+                            log::debug!(%from, %error, "an inbound connection ended with an error");
                         }
                     });
                 }
                 Err(error) => {
-                    log::warn!(%error, "a connection could not be accepted");
+                    log::warn!(%error, "cannot accept a connection");
                     sleep(RETRY).await;
                 }
             }
@@ -113,14 +114,14 @@ impl Inbound {
         let name = peer.id.to_string();
         let open = Arc::new(Open { peer, ended: watch::Sender::new(String::new()) });
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        // Before the agent is asked: a change in between is not missed.
+        // Register the connection before authorizing it, so that a concurrent change is not missed.
         self.lock().insert(number, open.clone());
         let _entered = Entered { inbound: self, number };
         match self.agent.decide(&self.service, &open.peer, false).await {
             Ok(verdict) if verdict.is_allowed => self.metrics.count(Direction::In, &name, Outcome::Allowed),
             Ok(verdict) => {
                 self.metrics.count(Direction::In, &name, Outcome::Denied);
-                log::info!(client = name, reason = verdict.reason, "a client is denied");
+                log::info!(client = name, reason = verdict.reason, "denied a client connection");
                 return Ok(());
             }
             Err(status) => {
@@ -128,13 +129,13 @@ impl Inbound {
                 log::warn!(
                     client = name,
                     reason = status.message(),
-                    "nobody decides on a client, and it is not let in"
+                    "rejected a client connection, because the agent returned no authorization decision"
                 );
                 return Ok(());
             }
         }
         let program = self.program.connect(|stream| std::future::ready(Ok(stream))).await.inspect_err(|error| {
-            log::warn!(to = self.to, %error, "the program behind this proxy does not answer");
+            log::warn!(to = self.to, %error, "cannot connect to the local program behind this proxy");
         })?;
         let mut program = Metered::new(program, self.metrics.bytes(Direction::In, &name));
         let mut ended = open.ended.subscribe();
@@ -142,22 +143,23 @@ impl Inbound {
         let reason = tokio::select! {
             // A denial that arrived while the proxy was connecting must be seen before the first byte is relayed.
             biased;
-            // Its sender is here.
+            // This cannot fail, because `open` owns the sender.
             Ok(why) = ended.wait_for(|why| !why.is_empty()) => why.clone(),
-            // The agent does not verify a partner's leaf that comes without intermediates, so the proxy checks the bundle itself.
+            // The agent does not verify a federation partner's leaf that has no intermediates, so the proxy checks the
+            // trust bundle itself.
             why = self.agent.mesh().wait_until_distrusted(&open.peer) => why,
             () = self.agent.sleep_until(open.peer.not_after) => {
-                log::info!(client = name, "a client's leaf has ended: it connects again with the one that it has now");
+                log::info!(client = name, "closing a connection because the client's certificate has expired; the client must reconnect with its current certificate");
                 return Ok(());
             }
             relayed = relay(&mut *client, &mut program) => return relayed,
         };
-        log::info!(client = name, reason, "a client that was let in is denied now");
+        log::info!(client = name, reason, "closing an open connection because the client is now denied");
         self.metrics.count(Direction::In, &name, Outcome::Ended);
         Ok(())
     }
 
-    /// Asks about every client again whenever the agent says that something has changed.
+    /// Authorizes all open connections again whenever the agent reports a change.
     async fn ask_again(&self) {
         loop {
             if let Ok(mut changes) = self.agent.changes(&self.service).await {
@@ -171,9 +173,9 @@ impl Inbound {
         }
     }
 
-    /// Ends who is denied now; whether the agent has decided on everybody.
+    /// Closes the connections that are now denied. Returns whether the agent made a decision for every connection.
     async fn review(&self) -> bool {
-        // Clients with the same leaf have the same answer.
+        // Connections with the same leaf get the same decision.
         let mut by_leaf: BTreeMap<Vec<u8>, Vec<Arc<Open>>> = BTreeMap::new();
         for open in self.lock().values() {
             let leaf = open.peer.chain.first().map(|leaf| leaf.as_bytes().to_vec()).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! A connection whose bytes are counted while it is open: one that lasts is seen, and one that is ended counts too.
+//! A connection wrapper that counts bytes while the connection is open, so that the metrics include long-lived and
+//! aborted connections.
 
 use std::{
     io,
@@ -11,10 +12,11 @@ use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The most bytes that are carried before the counter hears of them. It does so, too, whenever there is nothing more to read.
+/// Maximum number of bytes that accumulate before the counter is updated. It is also updated whenever a read would
+/// block.
 const UNTOLD_BYTES_MAX: u64 = 1 << 20;
 
-/// The connection to the program behind a proxy.
+/// A byte-counting connection to the local program.
 pub(super) struct Metered {
     stream: BoxedRelayStream,
     bytes: Counter,

@@ -1,4 +1,4 @@
-//! What a proxy counts, by who is at the other end.
+//! The proxy's metrics, labelled by peer.
 
 use std::{
     collections::BTreeSet,
@@ -18,31 +18,32 @@ use prometheus_client::{
 };
 use tokio::net::TcpListener;
 
-/// The most names that are told apart: a service has fewer clients, and anybody with a leaf of the trust domain can come.
+/// Maximum number of distinct peer labels. A service has fewer real clients, but any holder of a leaf in the trust
+/// domain can connect.
 const PEERS_MAX: usize = 1000;
-/// What stands for the others.
+/// The label for all peers beyond that limit.
 const OTHERS: &str = "other";
 
-/// Who has opened a connection.
+/// The direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Direction {
-    /// A client of the service.
+    /// Opened by a client of the service.
     In,
-    /// A program of this host.
+    /// Opened by a program on this host.
     Out,
 }
 
-/// What became of a connection.
+/// The outcome of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Allowed,
-    /// By an intention, or for want of one.
+    /// Denied by an intention, or because no intention allows it.
     Denied,
-    /// Nobody could decide.
+    /// The agent returned no authorization decision.
     Undecided,
     /// An open connection was reset, because the peer is now denied or no longer trusted.
     Ended,
-    /// The handshake has failed.
+    /// The TLS handshake failed, or no connection to the upstream could be established.
     Refused,
 }
 
@@ -59,7 +60,6 @@ struct OfOutcome {
     outcome: &'static str,
 }
 
-/// The counters.
 #[derive(Default)]
 pub(super) struct ProxyMetrics {
     connections: Family<OfOutcome, Counter>,
@@ -68,7 +68,7 @@ pub(super) struct ProxyMetrics {
     peers: Mutex<BTreeSet<String>>,
 }
 
-/// A connection that counts as open until this is dropped.
+/// A guard that counts a connection as open until it is dropped.
 pub(super) struct Opened(Gauge);
 
 impl Drop for Opened {
@@ -85,7 +85,7 @@ impl ProxyMetrics {
         OfPeer { direction, peer: if is_known { peer } else { OTHERS }.to_owned() }
     }
 
-    /// Counts a connection by what became of it.
+    /// Counts a connection by its outcome.
     pub(super) fn count(&self, direction: Direction, peer: &str, outcome: Outcome) {
         let outcome = match outcome {
             Outcome::Allowed => "allowed",
@@ -98,7 +98,7 @@ impl ProxyMetrics {
         self.connections.get_or_create(&OfOutcome { direction, peer, outcome }).inc();
     }
 
-    /// The counter of what is carried from and to somebody.
+    /// Returns the counter for the bytes that are sent to and received from a peer.
     pub(super) fn bytes(&self, direction: Direction, peer: &str) -> Counter {
         self.bytes.get_or_create_owned(&self.of(direction, peer))
     }
@@ -111,10 +111,10 @@ impl ProxyMetrics {
 
     fn text(&self) -> String {
         let mut registry = Registry::with_prefix("carrack_proxy");
-        let help = "Connections by who is at the other end and what became of them";
+        let help = "Connections by peer and outcome";
         registry.register("connections", help, self.connections.clone());
-        registry.register("open_connections", "Open connections by who is at the other end", self.open.clone());
-        registry.register("bytes", "Bytes in both directions by who is at the other end", self.bytes.clone());
+        registry.register("open_connections", "Open connections by peer", self.open.clone());
+        registry.register("bytes", "Bytes sent and received, by peer", self.bytes.clone());
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = encode(&mut text, &registry);
@@ -122,7 +122,7 @@ impl ProxyMetrics {
     }
 }
 
-/// Answers `/metrics`.
+/// Serves `/metrics`.
 pub(super) async fn serve(listener: TcpListener, metrics: Arc<ProxyMetrics>) {
     let answer = async move |headers: HeaderMap| {
         let (media_type, text) = Form::asked(&headers).of(metrics.text());
@@ -130,7 +130,7 @@ pub(super) async fn serve(listener: TcpListener, metrics: Arc<ProxyMetrics>) {
     };
     let router = Router::new().route("/metrics", get(answer));
     if let Err(error) = axum::serve(listener, router).await {
-        log::error!(%error, "metrics are not served any more");
+        log::error!(%error, "the metrics server has stopped");
     }
 }
 

@@ -4,9 +4,9 @@ use std::{fmt, net::SocketAddr, str::FromStr};
 
 use carrack_authority::spiffe::{Name, SpiffeUri};
 
-/// The most addresses in one argument, from one DNS lookup, and tried for one connection.
+/// Maximum number of addresses in one `--upstream` argument, from one DNS lookup, and tried for one connection.
 pub const REMOTES_MAX: usize = 64;
-const FORM: &str = "write SERVICE=LISTEN@REMOTE[,REMOTE...], such as db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443";
+const FORM: &str = "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443";
 
 /// The identity that an upstream must present.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl FromStr for UpstreamTarget {
         }
         let id = text.parse::<SpiffeUri>().map_err(|error| error.to_string())?;
         if id.path().is_empty() {
-            return Err(format!("`{id}` is the ID of a trust domain, and a workload's ID also has a path"));
+            return Err(format!("`{id}` is the ID of a trust domain; a workload's SPIFFE ID must also have a path"));
         }
         Ok(Self::Id(id))
     }
@@ -44,11 +44,11 @@ impl fmt::Display for UpstreamTarget {
 /// Another service that local programs reach through the proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upstream {
-    /// The identity that it must present.
+    /// The identity that the upstream must present.
     pub target: UpstreamTarget,
-    /// Where local programs connect.
+    /// The address that local programs connect to.
     pub listen: SocketAddr,
-    /// The distinct `host:port` addresses of its instances: at least one, and at most [`REMOTES_MAX`].
+    /// The distinct `host:port` addresses of the upstream's instances: at least one, and at most [`REMOTES_MAX`].
     pub remotes: Vec<String>,
 }
 
@@ -82,9 +82,9 @@ impl fmt::Display for Upstream {
     }
 }
 
-/// Whether this is one host name or IP address with a port.
+/// Returns whether `address` is a single host name or IP address with a port.
 pub fn has_port(address: &str) -> bool {
-    // A trailing colon is an IPv6 address without a port, a slash is a URL, and a comma is a list.
+    // Reject a trailing colon (an IPv6 address without a port), a slash (a URL) and a comma (a list).
     let is_host = |host: &str| !host.is_empty() && !host.ends_with(':') && !host.contains(['/', ',', '@']);
     let parts = address.rsplit_once(':').filter(|(host, _)| is_host(host));
     parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0))

@@ -1,4 +1,5 @@
-//! Copies bytes between two connections, and passes on how each stream ended: a clean end as a half-close, and anything else as a reset.
+//! Copies bytes between two connections and propagates how each stream ends: EOF becomes a half-close, and an error
+//! becomes a reset.
 
 use std::{
     io,
@@ -13,7 +14,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// The buffer of each direction: four TLS records.
+/// Buffer size per direction: four TLS records.
 const COPY_BYTES: usize = 64 * 1024;
 /// How long a reset is delayed to deliver the data that arrived before it, such as an error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,7 +75,7 @@ async fn forward(
     loop {
         // A TLS stream that ends without close_notify is an error here.
         match source.read(&mut buffer).await.map_err(read_failed)? {
-            // The kernel reports a reset only once. If a write has received it, a read returns a clean end.
+            // The kernel reports a reset only once. If a write has already consumed the error, a read returns EOF.
             0 if source_failed.load(Ordering::Relaxed) => {
                 return Err(Failure::Read(io::ErrorKind::ConnectionReset.into()));
             }

@@ -20,10 +20,10 @@ use tonic::{Code, Status, transport::Channel};
 use super::agent::{Agent, RETRY, certificates, workload_request};
 use crate::server::grpc_client::reason;
 
-/// The largest update. The most revocations that a datacenter can hold take 4.4 MB.
+/// Size limit of an update. The maximum number of revocations in a datacenter takes 4.4 MB.
 const UPDATE_BYTES_MAX: usize = 32 << 20;
 
-/// Applies updates until it is dropped. `has_trust` becomes true with the first one.
+/// Applies trust updates until the future is dropped. Sets `has_trust` after the first update.
 pub(super) async fn watch(agent: &Agent, has_trust: watch::Sender<bool>) {
     let mut logged = None;
     loop {
@@ -67,7 +67,7 @@ async fn watch_once(agent: &Agent, apply: &mut (impl FnMut(TrustUpdate) + Send))
     Ok(())
 }
 
-/// The fallback for an agent of an older release.
+/// Watches only the trust bundles. This is the fallback for an agent of an older release.
 async fn watch_bundles(channel: Channel, apply: &mut (impl FnMut(TrustUpdate) + Send)) -> Result<(), Status> {
     let mut client = SpiffeWorkloadApiClient::new(channel).max_decoding_message_size(UPDATE_BYTES_MAX);
     let mut updates = client.fetch_x509_bundles(workload_request(X509BundlesRequest {})).await?.into_inner();
@@ -83,7 +83,7 @@ async fn watch_bundles(channel: Channel, apply: &mut (impl FnMut(TrustUpdate) + 
 fn parse_bundles(bundles: &BTreeMap<String, Bytes>) -> Result<BTreeMap<TrustDomain, Vec<Der>>, Status> {
     let parse = |(id, roots): (&String, &Bytes)| {
         let id = id.parse::<SpiffeUri>().map_err(|error| Status::internal(error.to_string()))?;
-        // A partner's malformed bundle must not block the other bundles and the revocations.
+        // A federation partner's malformed bundle must not block the other bundles and the revocations.
         let roots = certificates(roots).unwrap_or_else(|status| {
             log::warn!(%id, reason = status.message(), "cannot parse a trust bundle; its trust domain is not trusted");
             Vec::new()

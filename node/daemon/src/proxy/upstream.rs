@@ -1,5 +1,6 @@
-//! The outbound side: local programs connect in plain text, and the proxy connects to an instance of the upstream by mutual TLS. It
-//! verifies the upstream's certificate before it sends any data, and resets the connection when that certificate is no longer valid.
+//! The outbound side of the proxy. Local programs connect in plaintext, and the proxy connects to an instance of the
+//! upstream over mTLS. It verifies the upstream's certificate before it sends any data, and resets the connection when
+//! that certificate is no longer valid.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,13 +20,13 @@ use super::{
     relay::relay,
 };
 
-/// After the system has refused to accept.
+/// Delay before retrying after an `accept` error.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The listener of one upstream.
 pub(super) struct Outbound {
     agent: SharedAgent,
-    /// For logs and metrics: the name of a service of the own trust domain, or a full SPIFFE ID.
+    /// The upstream's name in logs and metrics: a service name in the local trust domain, or a full SPIFFE ID.
     name: String,
     dialer: MeshDialer,
     endpoints: Arc<Endpoints>,
@@ -48,11 +49,11 @@ impl Outbound {
         Arc::new(Self { agent, name, dialer, endpoints, metrics })
     }
 
-    /// Serves the programs of this host until it is dropped.
+    /// Serves local programs until the future is dropped.
     pub(super) async fn run(self: Arc<Self>, mut listener: Box<dyn RelayListener>) {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            // While there is none, programs wait in the listener's backlog.
+            // At the connection limit, programs wait in the listener's backlog.
             let place = places.clone().acquire_owned().await;
             match listener.accept().await {
                 Ok((stream, _)) => {
@@ -63,7 +64,7 @@ impl Outbound {
                     });
                 }
                 Err(error) => {
-                    log::warn!(%error, "a connection could not be accepted");
+                    log::warn!(%error, "cannot accept a connection");
                     sleep(PAUSE).await;
                 }
             }
@@ -76,7 +77,7 @@ impl Outbound {
             Ok(connected) => connected,
             Err(error) => {
                 metrics.count(Direction::Out, name, Outcome::Refused);
-                log::warn!(service = name, %error, "a connection to a service has failed");
+                log::warn!(service = name, %error, "cannot connect to an upstream service");
                 return;
             }
         };
@@ -95,7 +96,7 @@ impl Outbound {
                 log::info!(service = name, "resetting a connection because the upstream's certificate has expired");
             }
             relayed = relay(&mut program, &mut *service) => if let Err(error) = relayed {
-                log::debug!(service = name, %error, "a connection to a service has ended");
+                log::debug!(service = name, %error, "a connection to an upstream service ended with an error");
             }
         }
     }

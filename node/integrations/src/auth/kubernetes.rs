@@ -1,5 +1,5 @@
-//! Kubernetes, asked who has a token: by its TokenReview, and by whether the service account still stands. Nothing that it says is kept: an
-//! account that is deleted is nobody at the next question.
+//! Authenticates Kubernetes service account tokens with a TokenReview, and checks that the service account still
+//! exists. Results are never cached, so a deleted service account is rejected on the next request.
 
 pub mod account;
 mod bodies;
@@ -42,54 +42,56 @@ use crate::auth::{
     http_client::{ApiServers, Asked},
 };
 
-/// The longest token that is shown or read: those of Kubernetes have 1 KiB.
+/// Size limit of a token that a client presents or that is read from a file. Kubernetes tokens are about 1 KiB.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
-/// Where an account says which service it is.
+/// The annotation that sets the service name of a service account.
 pub const ANNOTATION: &str = "consul.hashicorp.com/service-name";
-/// How many API servers, and how many reviewers' tokens, are kept at hand: one for each auth method.
+/// Capacity of the API server client cache and of the reviewer token cache. Each auth method uses one entry.
 const KEPT_MAX: usize = 256;
-/// The longest part of a TokenReview's error that is repeated.
+/// Maximum number of characters that an error message quotes from a TokenReview's error.
 const REASON_CHARACTERS_MAX: usize = 512;
-/// Shorter parts of a token are not redacted from that error, because they could match ordinary words.
+/// Minimum length of a token segment that is redacted from a TokenReview's error. Shorter segments could match ordinary
+/// words.
 const TOKEN_PART_BYTES_MIN: usize = 8;
 
-/// Why nobody was proven, and who has to do something about it.
+/// A failed Kubernetes authentication or API request. The variant identifies the component that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
-    /// The token that the login has shown is refused.
+    /// The token that the client presented was rejected.
     #[error("{0}")]
     Shown(String),
-    /// The token with which this server asks is refused, or is not there.
+    /// The reviewer token, which this server uses to call the API server, is missing or was rejected.
     #[error("{0}")]
     Reviewer(String),
-    /// The API server gives no answer that can be used.
+    /// The API server is unreachable or returned an unusable response.
     #[error("{0}")]
     Away(String),
-    /// Too many ask.
-    #[error("too many logins ask it at once")]
+    /// Too many requests are waiting for the API server.
+    #[error("too many concurrent logins are waiting for the API server")]
     Busy,
 }
 
-/// Who has shown a token.
+/// The identity that Kubernetes confirmed for a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proven {
     pub account: Account,
-    /// The pod for which Kubernetes has made the token.
+    /// The pod that the token is bound to.
     pub place: Place,
-    /// What its annotation says that it is.
+    /// The service name from the service account's annotation.
     pub annotated: Option<String>,
 }
 
-/// Where a token is at home; empty texts: Kubernetes does not say, because the token is of no pod, or it is too old.
+/// The pod that a token is bound to. A field is empty if Kubernetes does not report it, because the token is not bound
+/// to a pod or is too old.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     pub pod: String,
     pub pod_uid: String,
-    /// The node of Kubernetes on which the pod runs.
+    /// The Kubernetes node that runs the pod.
     pub node: String,
 }
 
-/// The way to every API server.
+/// A client for the API servers of all `kubernetes` auth methods.
 pub struct Kubernetes {
     keys: Arc<ServerKeys>,
     entropy: Arc<dyn Entropy>,
@@ -100,13 +102,13 @@ pub struct Kubernetes {
     meshes: Meshes,
 }
 
-/// The reviewer's token of an auth method, as long as the method has it in this form.
+/// The decrypted reviewer token of an auth method. It is reused while the method's sealed token is unchanged.
 struct Unsealed {
     sealed: SealedText,
     token: Arc<Zeroizing<String>>,
 }
 
-/// Whom to ask, and with which token.
+/// An API server, with the reviewer token and the deadline for requests to it.
 struct Reviewer {
     server: Arc<ApiServer>,
     token: Arc<Zeroizing<String>>,
@@ -118,23 +120,23 @@ impl Kubernetes {
         Self { keys, entropy, pod, way, servers: Mutex::default(), tokens: Mutex::default(), meshes: Meshes::default() }
     }
 
-    /// Sets the meshes whose proxies this server certifies.
+    /// Sets the service meshes whose proxies get certificates from this server.
     #[must_use]
     pub fn with_meshes(self, meshes: Meshes) -> Self {
         Self { meshes, ..self }
     }
 
-    /// The meshes whose proxies this server certifies.
+    /// Returns the service meshes whose proxies get certificates from this server.
     pub const fn meshes(&self) -> &Meshes {
         &self.meshes
     }
 
-    /// Where the server's own pod finds Kubernetes.
+    /// Returns the in-cluster configuration of this server's own pod.
     pub const fn pod(&self) -> &Pod {
         &self.pod
     }
 
-    /// The reviewer's token of these settings, if they hold one.
+    /// Decrypts the reviewer token in the settings. Returns `None` if they do not contain one.
     pub fn unsealed(&self, method: &Name, settings: &Settings) -> Result<Option<Arc<Zeroizing<String>>>, Trouble> {
         let Some(sealed) = &settings.token else { return Ok(None) };
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
@@ -142,8 +144,8 @@ impl Kubernetes {
             return Ok(Some(known.token.clone()));
         }
         let token = self.keys.unseal_text(sealed).map_err(|error| {
-            log::warn!(method = method.as_str(), error = %chain_of(&error), "a reviewer's token cannot be read");
-            let text = "it is not sealed to this server: the leader does that within seconds of a server's joining; if this lasts, write the auth method with its ServiceAccountJWT again";
+            log::warn!(method = method.as_str(), error = %chain_of(&error), "cannot decrypt the reviewer token");
+            let text = "the reviewer token is not sealed to this server yet; the leader reseals it within seconds after a server joins; if this persists, update the auth method with its ServiceAccountJWT again";
             Trouble::Reviewer(text.into())
         })?;
         let token = Arc::new(token);
@@ -154,7 +156,7 @@ impl Kubernetes {
         Ok(Some(token))
     }
 
-    /// A reviewer's token, for these servers.
+    /// Encrypts a reviewer token to the given recipients.
     pub fn seal(&self, token: &str, recipients: Vec<String>) -> Result<SealedText, String> {
         self.keys.seal_text(token, recipients).map_err(|error| chain_of(&error))
     }
@@ -165,7 +167,7 @@ impl Kubernetes {
             (Some(token), _) => token,
             (None, Some(file)) => Arc::new(pod::read_token(file.as_ref()).await?),
             (None, None) if settings.host.is_none() => Arc::new(self.pod.token().await?),
-            (None, None) => return Err(Trouble::Reviewer("none is set: write it as ServiceAccountJWT".into())),
+            (None, None) => return Err(Trouble::Reviewer("no reviewer token is configured; set ServiceAccountJWT".into())),
         };
         let remote = self.remote(settings).await?;
         Ok(Reviewer { server: self.server(remote)?, token, deadline })
@@ -173,7 +175,7 @@ impl Kubernetes {
 
     async fn remote(&self, settings: &Settings) -> Result<Remote, Trouble> {
         let url = match &settings.host {
-            Some(host) => base_url(host).map_err(|why| Trouble::Away(format!("its Host is refused: {why}")))?,
+            Some(host) => base_url(host).map_err(|why| Trouble::Away(format!("the Host setting is invalid: {why}")))?,
             None => self.pod.url()?,
         };
         let ca = match &settings.ca {
@@ -184,7 +186,7 @@ impl Kubernetes {
         Ok(Remote { url, ca })
     }
 
-    /// The connections to an API server outlast a login.
+    /// Returns the cached client for an API server, so that logins reuse its connections.
     fn server(&self, remote: Remote) -> Result<Arc<ApiServer>, Trouble> {
         let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(server) = servers.get(&remote) {
@@ -193,14 +195,14 @@ impl Kubernetes {
         let server = ApiServer::new(&*self.way, &remote, self.entropy.clone());
         let server = Arc::new(server.map_err(Trouble::Away)?);
         if servers.len() >= KEPT_MAX {
-            // Whoever asks one of them now goes on with it.
+            // Requests in flight keep their own reference to the client.
             servers.clear();
         }
         servers.insert(remote, server.clone());
         Ok(server)
     }
 
-    /// Who has this token.
+    /// Authenticates a service account token, and returns its identity.
     pub async fn prove(&self, method: &Name, settings: &Settings, shown: &str) -> Result<Proven, Trouble> {
         let reviewer = self.reviewer(method, settings).await?;
         let _turn = reviewer.server.turn(reviewer.deadline).await?;
@@ -208,13 +210,13 @@ impl Kubernetes {
         let found = reviewer.account(&account).await?;
         let found = found.ok_or_else(|| Trouble::Shown(format!("{account} has been deleted")))?;
         if found.metadata.uid != account.uid {
-            return Err(Trouble::Shown(format!("{account} was deleted and made again since this token was signed")));
+            return Err(Trouble::Shown(format!("{account} was deleted and recreated after this token was issued")));
         }
         let annotated = found.metadata.annotations.and_then(|mut annotations| annotations.remove(ANNOTATION));
         Ok(Proven { account, place, annotated: annotated.filter(|name| !name.is_empty()) })
     }
 
-    /// Whether an account is still the one that it was.
+    /// Returns whether the service account still exists with the same UID.
     pub async fn stands(&self, method: &Name, settings: &Settings, account: &Account) -> Result<bool, Trouble> {
         let reviewer = self.reviewer(method, settings).await?;
         let _turn = reviewer.server.turn(reviewer.deadline).await?;
@@ -234,69 +236,69 @@ impl Reviewer {
             let why = if why.is_empty() { why } else { format!(": {why}") };
             return Err(Trouble::Shown(format!("Kubernetes does not accept it{why}")));
         }
-        // An API server that does not know audiences confirms none.
+        // An API server without audience support returns no audiences.
         let confirmed = status.audiences.unwrap_or_default();
         let is_ours = confirmed.iter().any(|audience| audiences.contains(audience));
         if !audiences.is_empty() && !is_ours {
             let wanted = audiences.join(", ");
-            return Err(Trouble::Shown(format!("Kubernetes does not confirm that it is for the audience {wanted}")));
+            return Err(Trouble::Shown(format!("Kubernetes did not confirm that the token is valid for the audience {wanted}")));
         }
         let user = status.user.unwrap_or_default();
         let account = Account::of_user(&user.username, &user.uid);
-        let account = account.ok_or_else(|| Trouble::Shown("it is of no service account".into()))?;
-        // A user of another kind could have such a name, and an answer could be another's.
+        let account = account.ok_or_else(|| Trouble::Shown("the token does not belong to a service account".into()))?;
+        // Another kind of user could have a name of this form, or the response could be for a different token.
         if subject(shown).as_deref() != Some(&*user.username) {
             return Err(Trouble::Shown(format!(
-                "Kubernetes says that it is of {account}, but it does not say so itself"
+                "Kubernetes attributes the token to {account}, but the token's `sub` claim does not match"
             )));
         }
         let (pod, pod_uid, node) = (user.known("pod-name"), user.known("pod-uid"), user.known("node-name"));
         Ok((account, Place { pod, pod_uid, node }))
     }
 
-    /// The account of this name; `None`: there is none.
+    /// Fetches a service account by namespace and name. Returns `None` if it does not exist.
     async fn account(&self, account: &Account) -> Result<Option<ServiceAccount>, Trouble> {
         let path = format!("/api/v1/namespaces/{}/serviceaccounts/{}", account.namespace, account.name);
         let answer = self.server.ask((&path, Asked::Read), &self.token, self.deadline).await?;
         if answer.status == StatusCode::NOT_FOUND {
-            // Not the 404 of something else at this address.
-            let status: Status = answer.read("answer of Kubernetes")?;
+            // Make sure that the 404 comes from Kubernetes, and not from another server at this address.
+            let status: Status = answer.read("Kubernetes Status")?;
             let is_account = status.details.is_some_and(|details| details.kind == "serviceaccounts");
             let is_gone = status.reason == "NotFound" && is_account;
-            return if is_gone { Ok(None) } else { Err(Trouble::Away("it knows no service accounts".into())) };
+            return if is_gone { Ok(None) } else { Err(Trouble::Away("the API server does not serve the serviceaccounts resource".into())) };
         }
         self.expect(answer.status, "get serviceaccounts")?;
         let found: ServiceAccount = answer.read("ServiceAccount")?;
         let is_asked = found.metadata.namespace == account.namespace && found.metadata.name == account.name;
-        if is_asked { Ok(Some(found)) } else { Err(Trouble::Away("it answers with another service account".into())) }
+        if is_asked { Ok(Some(found)) } else { Err(Trouble::Away("the API server returned a different service account than requested".into())) }
     }
 
     fn expect(&self, status: StatusCode, right: &str) -> Result<(), Trouble> {
         match status {
             status if status.is_success() => Ok(()),
             StatusCode::UNAUTHORIZED => {
-                Err(Trouble::Reviewer("Kubernetes does not accept it: it has expired, its service account was deleted, or it belongs to another cluster".into()))
+                Err(Trouble::Reviewer("Kubernetes does not accept it: the reviewer token has expired, its service account was deleted, or it belongs to another cluster".into()))
             }
             StatusCode::FORBIDDEN => Err(Trouble::Reviewer(format!(
-                "{} may not {right} in Kubernetes: write the auth method again, and the answer has what to apply",
-                subject(&self.token).as_deref().map_or("its account".into(), |user| Given::new(user).to_string())
+                "{} may not {right} in Kubernetes; update the auth method again, and the response will contain the RBAC manifest to apply",
+                subject(&self.token).as_deref().map_or("the reviewer's service account".into(), |user| Given::new(user).to_string())
             ))),
             status => Err(Trouble::Away(format!(
-                "it answers with status {}: is it a Kubernetes API server?",
+                "the server responded with HTTP status {}: is it a Kubernetes API server?",
                 status.as_u16()
             ))),
         }
     }
 }
 
-/// A CA as PEM; kubeconfig files have it in base64 once more.
+/// Returns a CA certificate as PEM. Also accepts base64-encoded PEM, as found in kubeconfig files.
 pub fn ca_text(given: &str) -> String {
     let decoded = || base64::engine::general_purpose::STANDARD.decode(given.trim()).ok();
     let decoded = if given.contains("-----BEGIN") { None } else { decoded() };
     decoded.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| given.to_owned())
 }
 
-/// Of whom a token says that it is. Nobody has verified that.
+/// Returns the `sub` claim of a token without verifying the token.
 fn subject(token: &str) -> Option<String> {
     #[derive(Deserialize)]
     struct Claims {
@@ -309,7 +311,8 @@ fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
 }
 
-/// Turns the error of a TokenReview into one bounded line without tokens. A webhook authenticator may echo the token.
+/// Converts the error of a TokenReview to a single, length-limited line with the tokens redacted. A webhook
+/// authenticator may echo the token in its error.
 fn redact_reason(reason: &str, tokens: [&str; 2]) -> String {
     let parts = tokens.into_iter().chain(tokens.into_iter().flat_map(|token| token.split('.')));
     let secrets = parts.filter(|part| part.len() >= TOKEN_PART_BYTES_MIN);

@@ -1,4 +1,5 @@
-//! Stored selectors: compiled once rather than for each login, and reported if an upgrade changed their meaning.
+//! Caches compiled selectors, so that they are not compiled for each login. Also reports stored selectors whose meaning
+//! changed in an upgrade.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,26 +10,26 @@ use carrack_authority::{State, WatchKey, id::Revision, levels::SELECTOR_ESCAPES,
 use carrack_base::expression::{BadExpression, Expression};
 use serde_json::Value;
 
-/// How many replaced or deleted selectors the cache may hold beyond the number of stored ones.
+/// Maximum number of replaced or deleted selectors that the cache may hold in addition to the stored ones.
 const UNUSED_MAX: usize = 64;
-/// The most selectors that `status` names.
+/// Maximum number of selectors that `status` lists.
 const REPORTED_MAX: usize = 50;
 
 type Compiled = Result<Arc<Expression>, BadExpression>;
 
-/// Compiled selectors by their text. The state bounds how many there are.
+/// Compiled selectors, keyed by their source text. The number of selectors in the replicated state bounds the size.
 #[derive(Default)]
 pub struct SelectorCache(Mutex<Entries>);
 
 #[derive(Default)]
 struct Entries {
     compiled: BTreeMap<String, Compiled>,
-    /// The size at which unused entries are dropped next.
+    /// The cache size at which unused entries are evicted next.
     prune_at: usize,
 }
 
 impl SelectorCache {
-    /// Whether a stored selector matches a login's fields. An empty selector matches every login.
+    /// Returns whether a stored selector matches a login's fields. An empty selector matches every login.
     pub fn matches(&self, selector: &str, fields: &Value, state: &State) -> Result<bool, BadExpression> {
         Ok(selector.is_empty() || self.get(selector, state)?.holds(fields))
     }
@@ -49,7 +50,8 @@ impl SelectorCache {
         compiled
     }
 
-    /// Names each selector that feature level 2 may have stored and read differently, and each that cannot be parsed.
+    /// Reports each selector that cannot be parsed, and each that may have been stored at feature level 2 and now has a
+    /// different meaning.
     pub fn problems(&self, state: &State) -> Vec<String> {
         let upgraded_at = state.modified(&WatchKey::FeatureLevel(SELECTOR_ESCAPES));
         let may_be_old = |written_at: Revision| !state.supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
@@ -91,7 +93,7 @@ impl StoredSelector<'_> {
     }
 }
 
-/// Every non-empty selector in the state.
+/// Returns every non-empty selector in the state.
 fn stored(state: &State) -> impl Iterator<Item = StoredSelector<'_>> {
     let binding = state.logins().rules().map(|rule| StoredSelector {
         text: &rule.selector,

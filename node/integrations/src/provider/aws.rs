@@ -1,4 +1,5 @@
-//! Roots in AWS Private CA. AWS' SDK takes long to build, so only a build with the feature `aws-pca` has it, as packages do.
+//! Roots in AWS Private CA. The AWS SDK is slow to build, so the provider is behind the `aws-pca` feature, which the
+//! released packages enable.
 
 #[cfg(feature = "aws-pca")]
 mod provider;
@@ -10,17 +11,18 @@ use serde::{Deserialize, Serialize};
 use super::external::OutsidePorts;
 use crate::provider::CaProvider;
 
-/// Consul's settings of its provider `aws-pca`. Credentials come to each server as to every program for AWS.
+/// The settings of Consul's `aws-pca` provider. Each server gets its credentials from the standard AWS credential
+/// chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AwsSettings {
-    /// `ExistingARN`: the CA to use; `None`: one is made for each root.
+    /// `ExistingARN`: the CA to use. If `None`, a CA is created for each root.
     pub existing_arn: Option<String>,
     /// `Region`
     pub region: Option<String>,
-    /// `Endpoint`: of a VPC, or of a test.
+    /// `Endpoint`: a VPC endpoint or a test endpoint.
     pub endpoint: Option<String>,
-    /// `DeleteOnExit`: what was made here is deleted when its root leaves the bundle.
+    /// `DeleteOnExit`: whether a CA that carrack created is deleted when its root is removed from the trust bundle.
     pub deletes_on_exit: bool,
 }
 
@@ -34,7 +36,7 @@ impl AwsSettings {
     pub(crate) fn check(&self) -> Result<(), String> {
         if !cfg!(feature = "aws-pca") {
             return Err(
-                "this build has no AWS Private CA: install a package of carrack, or build it with `--features aws-pca`"
+                "this build does not support AWS Private CA; install a carrack package, or build with `--features aws-pca`"
                     .into(),
             );
         }
@@ -44,7 +46,7 @@ impl AwsSettings {
             .is_some_and(|arn| !arn.starts_with("arn:") || arn.split(':').nth(2) != Some("acm-pca"))
         {
             return Err(
-                "ExistingARN is no CA's: it looks like arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID".into(),
+                "ExistingARN is not the ARN of a CA; expected arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID".into(),
             );
         }
         Ok(())
@@ -61,7 +63,8 @@ impl AwsSettings {
     }
 }
 
-/// What stands for the provider in a build without it, where another build has configured it.
+/// A stub that replaces the AWS provider in a build without `aws-pca`. It is used if another build has configured the
+/// provider.
 #[cfg(not(feature = "aws-pca"))]
 struct NotBuilt(String);
 
@@ -78,7 +81,7 @@ mod not_built {
 
     impl NotBuilt {
         fn refused<T: Send + 'static>(&self) -> BoxFuture<'static, Result<T, ProviderError>> {
-            let reason = "this server's build has no AWS Private CA: install a package of carrack, or build it with `--features aws-pca`";
+            let reason = "this server's build does not support AWS Private CA; install a carrack package, or build with `--features aws-pca`";
             ready(Err(ProviderError::Refused { provider: self.0.clone(), reason: reason.into() })).boxed()
         }
     }

@@ -1,6 +1,8 @@
-//! The `builtin` provider: root keys made here and sealed, in the state, to every server and to the operator's recovery recipient.
+//! The `builtin` provider. It generates root keys locally and stores them in the replicated state, sealed to every
+//! server and to the operator's recovery recipient.
 //!
-//! A key is open only while one signature is made; it is wiped afterwards, and never in a command, an answer or a log line.
+//! A key is decrypted for a single signature and zeroized afterwards. The plaintext never appears in a command, a
+//! response or a log line.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -40,10 +42,10 @@ use super::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, 
 /// The provider's name in root records.
 pub const BUILTIN: &str = "builtin";
 
-/// The life of a server CA's root.
+/// The lifetime of a server CA root.
 pub const SERVER_ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// Makes, seals and uses root keys on the servers themselves.
+/// The provider that generates, seals and uses root keys on the servers themselves.
 pub struct BuiltinProvider {
     pub(super) maker: Arc<dyn KeyMaker>,
     sealer: Arc<dyn Sealer>,
@@ -51,25 +53,21 @@ pub struct BuiltinProvider {
     entropy: Arc<dyn Entropy>,
 }
 
-/// A server certificate to sign.
+/// A request to sign a server certificate.
 #[derive(Debug)]
 pub struct ServerToSign<'a> {
-    /// The request, checked.
     pub csr: VerifiedServerCsr,
-    /// The datacenter.
+    /// The server's datacenter.
     pub cluster: &'a Cluster,
-    /// The server, as it is recorded.
+    /// The server's membership record.
     pub member: &'a Member,
-    /// The time now.
     pub now: Timestamp,
-    /// How long it lives.
     pub ttl: Duration,
-    /// Its serial.
     pub serial: Serial,
 }
 
 impl BuiltinProvider {
-    /// The provider on one server's keys.
+    /// Creates the provider from this server's keys.
     pub fn new(
         maker: Arc<dyn KeyMaker>,
         sealer: Arc<dyn Sealer>,
@@ -79,7 +77,7 @@ impl BuiltinProvider {
         Self { maker, sealer, keys, entropy }
     }
 
-    /// Makes the root of a server CA.
+    /// Generates a root for the server CA.
     pub fn make_server_root(
         &self,
         cluster: &Uuid,
@@ -94,8 +92,9 @@ impl BuiltinProvider {
         self.new_root(&key, &*signer, signed, seal_to)
     }
 
-    /// Makes the next root of a server CA. Behind it comes a certificate of it that the former root has signed, and that root: who knows
-    /// the former one alone, or has only its digest, finds the way.
+    /// Generates the next root of the server CA. Its chain contains a certificate cross-signed by the previous root,
+    /// followed by the previous root. A peer that has only the previous root, or its digest, can therefore verify the
+    /// new root.
     pub fn make_next_server_root(
         &self,
         cluster: &Uuid,
@@ -132,12 +131,12 @@ impl BuiltinProvider {
         server(&authority, &profile).map_err(certificate_error)
     }
 
-    /// What is sealed, for other servers.
+    /// Decrypts sealed data and seals it again to another set of recipients.
     pub fn reseal(&self, sealed: &SealedKey, seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
         self.seal_bytes(&self.open_bytes(sealed)?, seal_to)
     }
 
-    /// Seals bytes that each of the servers needs.
+    /// Encrypts data to every server and to the recovery recipient.
     pub(crate) fn seal_bytes(&self, bytes: &[u8], seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
         let texts = seal_to.slots.iter().map(|(_, recipient)| recipient).chain(&seal_to.recovery);
         let recipients = texts.map(|text| text.parse::<Recipient>()).collect::<Result<Vec<_>, _>>();
@@ -147,7 +146,7 @@ impl BuiltinProvider {
         Ok(SealedKey { ciphertext: Der::from(ciphertext), slots, recovery })
     }
 
-    /// Opens what is sealed to this server.
+    /// Decrypts data that is sealed to this server.
     pub(crate) fn open_bytes(&self, sealed: &SealedKey) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
         let identity = self.keys.sealing()?;
         self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity).map_err(ProviderError::Open)
@@ -280,7 +279,8 @@ impl CaProvider for BuiltinProvider {
     }
 }
 
-/// Under which names clients reach a server: its own, its datacenter's, loopback, and the hosts of its addresses.
+/// Returns the subject alternative names of a server: its own name, its datacenter's name, loopback, and the hosts of
+/// its addresses.
 fn names_of(cluster: &Cluster, member: &Member) -> (Vec<DnsName>, Vec<IpAddr>) {
     let mut dns = vec![
         "localhost".to_owned(),
@@ -297,7 +297,7 @@ fn names_of(cluster: &Cluster, member: &Member) -> (Vec<DnsName>, Vec<IpAddr>) {
             Err(_) => dns.push(host.to_owned()),
         }
     }
-    // A node name may have characters that a DNS name cannot: such a server is reached by its address.
+    // Skip node names that are not valid DNS names. Clients reach such a server by its address.
     let mut dns: Vec<DnsName> = dns.iter().filter_map(|name| name.to_ascii_lowercase().parse().ok()).collect();
     dns.sort();
     dns.dedup();

@@ -1,5 +1,5 @@
-//! CA providers outside of the servers, as operators configure them. The state has their settings, sealed; a server opens them when it signs
-//! with one.
+//! External CA providers, as configured by operators. Their settings are sealed in the replicated state, and a server
+//! decrypts them when it signs with the provider.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use super::{
     vault::{VaultProvider, settings::VaultSettings},
 };
 
-/// The settings of a provider.
+/// The settings of an external CA provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Settings {
     /// Vault or OpenBao.
@@ -32,7 +32,7 @@ pub enum Settings {
 }
 
 impl Settings {
-    /// The kind of provider that they are for: Consul's name of it.
+    /// Returns the kind of provider, using Consul's name for it.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Vault(_) => "vault",
@@ -41,7 +41,8 @@ impl Settings {
         }
     }
 
-    /// Where the roots are, for people: providers of one kind in different places are different ones.
+    /// Returns the human-readable location of the roots. Providers of the same kind at different locations are
+    /// distinct.
     pub fn place(&self) -> String {
         match self {
             Self::Vault(settings) => settings.place(),
@@ -50,12 +51,13 @@ impl Settings {
         }
     }
 
-    /// Whether they name the key of the next root, which may not be there.
+    /// Returns whether the settings select a key for the next root. That key may not exist.
     pub const fn name_next_key(&self) -> bool {
         matches!(self, Self::Hsm(HsmSettings { key: Some(_), .. }))
     }
 
-    /// The settings with the secrets that are stored, where they were written without one, as they were read before, and nothing else differs.
+    /// Restores the stored secrets if the new settings omit them and are otherwise identical. This lets a client write
+    /// back the settings that it has read.
     #[must_use]
     pub fn with_secrets_of(self, stored: &Self) -> Self {
         match (self, stored) {
@@ -65,7 +67,7 @@ impl Settings {
         }
     }
 
-    /// Checks what can be checked without asking the provider.
+    /// Validates the settings without contacting the provider.
     pub fn check(&self) -> Result<(), String> {
         match self {
             Self::Vault(settings) => settings.check(),
@@ -75,18 +77,17 @@ impl Settings {
     }
 }
 
-/// What providers outside of the servers need of the machine.
+/// The host facilities that external providers need.
 #[derive(Clone)]
 pub struct OutsidePorts {
-    /// Makes private keys.
+    /// The generator for private keys.
     pub maker: Arc<dyn KeyMaker>,
-    /// Random bytes.
     pub entropy: Arc<dyn Entropy>,
-    /// Threads for calls that block.
+    /// Threads for blocking calls.
     pub workers: Arc<dyn Workers>,
 }
 
-/// The providers that this server has open.
+/// This server's cache of external provider instances.
 pub struct Opener {
     builtin: Arc<BuiltinProvider>,
     ports: OutsidePorts,
@@ -94,7 +95,7 @@ pub struct Opener {
 }
 
 struct Opened {
-    /// The record that was read.
+    /// The revision of the provider record that the settings were read from.
     revision: Revision,
     settings: Settings,
     provider: Arc<dyn CaProvider>,
@@ -105,14 +106,14 @@ impl Opener {
         Self { builtin, ports, opened: Mutex::default() }
     }
 
-    /// The provider of a record. It stays open, with the access that it has, until its settings change.
+    /// Returns the provider for a record. The instance and its session are reused until the settings change.
     pub(super) fn open(&self, record: &OutsideProvider) -> Result<Arc<dyn CaProvider>, ProviderError> {
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(found) = opened.get(&record.id).filter(|found| found.revision == record.modified) {
             return Ok(found.provider.clone());
         }
         let settings = self.settings(record)?;
-        // A record that was only sealed to other servers has the same settings.
+        // Resealing a record to other servers changes its revision but not its settings.
         let same = opened.remove(&record.id).filter(|found| found.settings == settings);
         let provider = same.map_or_else(|| self.connect(&record.id, &settings), |found| found.provider);
         let found = Opened { revision: record.modified, settings, provider: provider.clone() };
@@ -120,7 +121,7 @@ impl Opener {
         Ok(provider)
     }
 
-    /// A provider with settings that are not recorded, or not yet.
+    /// Creates an uncached provider instance, for settings that need not be stored yet.
     pub fn connect(&self, id: &str, settings: &Settings) -> Arc<dyn CaProvider> {
         match settings {
             Settings::Vault(settings) => Arc::new(VaultProvider::new(id, settings.clone(), &self.ports)),
@@ -129,17 +130,17 @@ impl Opener {
         }
     }
 
-    /// The settings of a record.
+    /// Decrypts and parses the settings of a provider record.
     pub fn settings(&self, record: &OutsideProvider) -> Result<Settings, ProviderError> {
         let text = self.builtin.open_bytes(&record.settings)?;
-        // The error is left out: it could repeat a secret.
+        // Omit the parse error, because it could contain a secret.
         serde_json::from_slice(&text).map_err(|_| ProviderError::Refused {
             provider: record.id.clone(),
-            reason: "its stored settings cannot be read by this release: write them again".into(),
+            reason: "its stored settings cannot be read by this release; configure the provider again".into(),
         })
     }
 
-    /// A record of settings. `former`: the record that they replace.
+    /// Builds a provider record with sealed settings. `former` is the record that it replaces.
     pub fn record(
         &self,
         settings: &Settings,

@@ -1,4 +1,4 @@
-//! The roots that a datacenter has used, for a provider that can adopt an existing CA instead of generating a key.
+//! The history of a datacenter's roots. Providers that can adopt an existing CA instead of generating a key consult it.
 
 use carrack_authority::{
     State,
@@ -12,19 +12,18 @@ use carrack_authority::{
 /// How a rotation treats a CA that an operator has put into the provider.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Adoption {
-    /// Adopt it, and fail if it is unusable. Generate a key if there is none.
+    /// Adopt the CA, and fail if it is unusable. Generate a key if there is no CA to adopt.
     #[default]
     Preferred,
-    /// Adopt it or fail. Never generate a key.
+    /// Adopt the CA or fail. Never generate a key.
     Required,
-    /// Generate a key unless it is usable. No operator is present to see an error.
+    /// Adopt the CA if it is usable, and otherwise generate a key. Used when no operator is present to see an error.
     Optional,
 }
 
 /// Decides which existing CAs may become the next root.
 #[derive(Clone, Debug, Default)]
 pub struct RootHistory {
-    /// The active root.
     pub active: Option<NewRoot>,
     /// How to treat an existing CA.
     pub adoption: Adoption,
@@ -34,7 +33,7 @@ pub struct RootHistory {
 }
 
 impl RootHistory {
-    /// The history of a datacenter. The running rotation, if any, sets the policy.
+    /// Reads the root history from the state. The cause of the rotation in progress, if any, sets the adoption policy.
     pub fn new(state: &State) -> Self {
         let cause = state.rotation().map(|rotation| rotation.cause);
         Self {
@@ -44,22 +43,24 @@ impl RootHistory {
                 Some(RotationCause::FollowsProvider) => Adoption::Required,
                 Some(_) => Adoption::Optional,
             },
-            // The stored rotation has no field for the confirmation, so the API checks it before an operator's rotation starts.
+            // The stored rotation does not record `AllowSelfSigned`, so the API checks it before an operator's rotation
+            // starts.
             allows_self_signed: matches!(cause, Some(RotationCause::Operator | RotationCause::Compromise)),
             state: state.clone(),
         }
     }
 
-    /// Whether the key of this CA was revoked or tainted.
+    /// Returns whether the key of this CA was revoked or tainted.
     pub fn is_banned(&self, ca: &CertificateFacts) -> bool {
         self.state.is_root_key_banned(&ca.public_key.id)
     }
 
-    /// Whether this CA was active and must not be adopted again, even after it has left the trust bundle.
+    /// Returns whether this CA was once the active root and must not be adopted again, even if it is no longer in the
+    /// trust bundle.
     pub fn is_former_root(&self, ca: &CertificateFacts) -> bool {
         let id = root_id(ca);
         let rolled_back = self.state.taken_back().filter(|last| last.end == RotationEnd::RolledBack);
-        // Without the list of banned keys, a pruned root cannot be told from a revoked one.
+        // Without the list of banned keys, a pruned root is indistinguishable from a revoked one.
         let unknown_fate = self.state.last_rotation().filter(|_| !self.state.supports(BANNED_ROOT_KEYS));
         self.is_banned(ca)
             || rolled_back.is_some_and(|last| last.rotation.root == Some(id))
@@ -67,7 +68,7 @@ impl RootHistory {
     }
 }
 
-/// The ID that this CA has as a root.
+/// Returns the ID that this CA would have as a root.
 pub(super) fn root_id(ca: &CertificateFacts) -> KeyId {
     ca.key_id.unwrap_or(ca.public_key.id)
 }

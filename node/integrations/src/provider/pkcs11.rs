@@ -1,4 +1,5 @@
-//! Roots in an HSM, over PKCS#11: its keys sign, by the servers' own profiles. Every server that may lead reaches the same HSM.
+//! Roots in an HSM, accessed through PKCS#11. carrack builds the certificates from its own profiles, and the HSM signs
+//! them. Every server that can become leader must have access to the same HSM.
 
 use std::sync::Arc;
 
@@ -29,35 +30,36 @@ use crate::provider::{
     BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error, signing,
 };
 
-/// How many calls an HSM may have open: one that hangs takes a thread for each.
+/// Maximum number of HSM calls in flight. Each call to a hung HSM blocks a thread.
 const CALLS_MAX: usize = 4;
-/// The longest PIN: PKCS#11 tokens take fewer characters.
+/// Size limit of a PIN. PKCS#11 tokens accept only shorter PINs.
 const PIN_BYTES_MAX: usize = 1024;
 
-/// Where the keys lie, and what opens them.
+/// The location of the keys in an HSM, and the PIN that unlocks them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HsmSettings {
-    /// `Module`: the shared library that the HSM's maker gives, on each server.
+    /// `Module`: the path of the HSM vendor's shared library on each server.
     pub module: String,
     /// `TokenLabel`
     pub token: String,
-    /// How a server opens the token.
+    /// The source of the token's PIN.
     pub pin: Pin,
-    /// `KeyLabel`: the key of the next root, if it is not one of the bundle; `None`: one is made.
+    /// `KeyLabel`: the key for the next root, unless a root in the trust bundle already uses it. If `None`, a key is
+    /// generated.
     pub key: Option<String>,
 }
 
-/// The PIN of the token's user.
+/// The source of the PKCS#11 token's user PIN.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pin {
-    /// None was written.
+    /// No PIN was provided.
     #[default]
     Unset,
     /// `Pin`: sealed in the state with the other settings.
     Text(Secret),
-    /// `PinFile`, on each server.
+    /// `PinFile`: the path of a file on each server.
     File(String),
-    /// `PinVariable`: a variable in each server's environment.
+    /// `PinVariable`: the name of an environment variable on each server.
     Variable(String),
 }
 
@@ -74,24 +76,23 @@ impl HsmSettings {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if !self.module.starts_with('/') {
-            return Err("Module must be the whole path of the HSM's PKCS#11 library on each server, \
-                        such as /usr/lib/softhsm/libsofthsm2.so"
+            return Err("Module must be the absolute path of the HSM's PKCS#11 library on each server, such as /usr/lib/softhsm/libsofthsm2.so"
                 .into());
         }
         if self.token.is_empty() {
-            return Err("TokenLabel is missing: `pkcs11-tool --list-slots` shows the labels of the tokens".into());
+            return Err("TokenLabel is missing; run `pkcs11-tool --list-slots` to list the token labels".into());
         }
         match &self.pin {
-            Pin::Unset => Err("the PIN is missing: give PinFile, PinVariable or Pin".into()),
+            Pin::Unset => Err("the PIN is missing; set PinFile, PinVariable or Pin".into()),
             Pin::Variable(name) if !name.starts_with("CARRACK_") => {
-                Err("PinVariable must begin with CARRACK_: no other variable of a server is read".into())
+                Err("PinVariable must begin with CARRACK_, because a server does not read a PIN from other environment variables".into())
             }
             _ => Ok(()),
         }
     }
 }
 
-/// See the module.
+/// A CA provider whose root keys are in a PKCS#11 HSM.
 pub struct HsmProvider {
     id: String,
     settings: Arc<HsmSettings>,
@@ -118,27 +119,27 @@ impl HsmProvider {
 
     async fn pin(&self) -> Result<Zeroizing<String>, ProviderError> {
         let text = match &self.settings.pin {
-            Pin::Unset => Err(self.refused("it has no PIN".into())),
+            Pin::Unset => Err(self.refused("no PIN is configured".into())),
             Pin::Text(pin) => Ok(Zeroizing::new(pin.expose().to_owned())),
             Pin::File(path) => {
                 let text = read_text(path.as_ref(), PIN_BYTES_MAX).await;
                 text.map_err(|error| self.refused(format!("PinFile {path} cannot be read: {error}")))
             }
             Pin::Variable(name) => std::env::var(name).map(Zeroizing::new).map_err(|_| {
-                self.refused(format!("the variable {name} with its PIN is not in this server's environment: each server of the primary needs it, because each may lead"))
+                self.refused(format!("the PIN variable {name} is not in this server's environment; set it on every server of the primary datacenter, because any of them can become leader"))
             }),
         }?;
         // A variable that is filled from a Kubernetes Secret often ends with a newline too.
         Ok(Zeroizing::new(trim_trailing_blank_lines(&text).to_owned()))
     }
 
-    /// Does something with the HSM on a thread of its own: its calls block, and nothing interrupts them.
+    /// Runs `work` against the HSM on a dedicated thread, because PKCS#11 calls block and cannot be interrupted.
     async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Hsm) -> Result<T, ProviderError> + Send + 'static,
     ) -> Result<T, ProviderError> {
         let call = self.calls.clone().try_acquire_owned();
-        let call = call.map_err(|_| self.refused("the HSM has not answered earlier calls yet".into()))?;
+        let call = call.map_err(|_| self.refused("too many earlier calls to the HSM are still pending".into()))?;
         let place = Place {
             module: self.settings.module.clone().into(),
             token: self.settings.token.clone(),
@@ -150,15 +151,16 @@ impl HsmProvider {
             let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: chain_of(&error) };
             let done = Hsm::open(&place).map_err(refused).and_then(|hsm| work(&hsm));
             drop(call);
-            // Whoever has asked may have given up.
+            // The caller may have timed out.
             drop(answer.send(done));
         };
         let started = self.workers.run("hsm", work.boxed());
-        started.map_err(|error| self.refused(format!("no thread can be started for it: {error}")))?;
-        answered.await.map_err(|_| self.refused("the HSM's library has ended its thread".into()))?
+        started.map_err(|error| self.refused(format!("cannot start a thread for the HSM call: {error}")))?;
+        answered.await.map_err(|_| self.refused("the thread that called the HSM's library exited unexpectedly".into()))?
     }
 
-    /// The key of the next root: the one that the settings name, unless the bundle has it, or one that is made.
+    /// Returns the key for the next root. That is the key that `KeyLabel` selects, unless a root in the trust bundle
+    /// already uses it. Otherwise, a key is generated.
     async fn next_key(&self, request: &RootRequest) -> Result<Arc<dyn Signer>, ProviderError> {
         let (named, made, kind) = (self.named_key(request)?, request.name.clone(), request.key_kind);
         self.with(move |hsm| {
@@ -178,7 +180,7 @@ impl HsmProvider {
         Ok(NamedKey { provider: self.id.clone(), label: self.settings.key.clone(), bundle: bundle.collect() })
     }
 
-    /// Does something with the key of a root.
+    /// Runs `work` with the HSM key of a root.
     async fn with_key<T: Send + 'static>(
         &self,
         key: PublicKey,
@@ -208,11 +210,11 @@ impl HsmProvider {
     }
 }
 
-/// The key that the settings name for the next root.
+/// The key that `KeyLabel` selects for the next root.
 struct NamedKey {
     provider: String,
     label: Option<String>,
-    /// The keys of the bundle's roots.
+    /// The public keys of the roots in the trust bundle.
     bundle: Vec<PublicKey>,
 }
 
@@ -221,14 +223,15 @@ impl NamedKey {
         ProviderError::Refused { provider: self.provider.clone(), reason: chain_of(error) }
     }
 
-    /// The key; `None`: none is named, or the bundle has it. Nothing is made.
+    /// Looks up the key without generating one. Returns `None` if no label is set, or if a root in the trust bundle
+    /// already uses the key.
     fn find(&self, hsm: &Hsm) -> Result<Option<HsmKey>, ProviderError> {
         let Some(label) = &self.label else { return Ok(None) };
         let found = hsm.find(label).map_err(|error| self.refused(&error))?;
         let found = found.ok_or_else(|| ProviderError::Refused {
             provider: self.provider.clone(),
             reason: format!(
-                "it has no key with the KeyLabel `{label}`: correct it, or leave KeyLabel out, and one is made"
+                "the HSM has no key with the KeyLabel `{label}`; correct the label, or omit KeyLabel to generate a key"
             ),
         })?;
         Ok(Some(found).filter(|key| !self.bundle.contains(key.public_key())))
@@ -281,15 +284,15 @@ impl CaProvider for HsmProvider {
         async move {
             let (named, label) = (self.named_key(request)?, self.settings.key.as_deref());
             let found = self.with(move |hsm| Ok(named.find(hsm)?.map(|key| key.public_key().kind))).await?;
-            let why = label.map(|label| format!(", because a root of the bundle has the key `{label}`"));
+            let why = label.map(|label| format!(", because a root in the trust bundle already uses the key `{label}`"));
             let next = match (found, label) {
-                (Some(kind), Some(label)) => format!("a new root of the key `{label}` ({kind}) in the HSM"),
-                _ => format!("a new root with a key of the kind {} that is made in the HSM", request.key_kind),
+                (Some(kind), Some(label)) => format!("a new root with the existing key `{label}` ({kind}) in the HSM"),
+                _ => format!("a new root with an {} key that is generated in the HSM", request.key_kind),
             };
             let why = why.filter(|_| found.is_none()).unwrap_or_default();
             let needed = match &self.settings.pin {
                 Pin::Variable(name) => {
-                    format!("; each server of the primary needs the variable {name}, because each may lead")
+                    format!("; every server of the primary datacenter needs the environment variable {name}, because any of them can become leader")
                 }
                 _ => String::new(),
             };
@@ -354,7 +357,7 @@ impl CaProvider for HsmProvider {
             let keys = certificates.iter().map(key_of);
             let (keys, unreadable): (Vec<_>, Vec<_>) = keys.partition(Result::is_ok);
             let Some(key) = keys.into_iter().flatten().find(|key| key.id == requested.key) else {
-                let missing = "no certificate is for the key of the request: include the certificate that was issued for that key";
+                let missing = "no certificate matches the key of the CSR; include the certificate that was issued for that key";
                 return Err(unreadable.into_iter().find_map(Result::err).unwrap_or_else(|| self.refused(missing.into())));
             };
             let (serial, pem) = (random_serial(&*self.entropy), pem.to_owned());

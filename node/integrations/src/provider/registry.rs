@@ -1,5 +1,5 @@
-//! The CA providers of a server. Each root names its own: while one provider takes the place of another, both serve until the former
-//! root is pruned.
+//! The registry of a server's CA providers. Each root names its provider. During a migration between providers, both
+//! stay in use until the previous root is pruned.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,19 +20,20 @@ use super::{
     external::{Opener, OutsidePorts, Settings},
 };
 
-/// How long a provider outside of the server may take for one thing: whoever waits for it also signs what others need.
+/// Timeout for one operation of an external provider. The task that waits for it also has other signing requests to
+/// serve.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
 
-/// The providers, by the names that roots have for them.
+/// The CA providers, keyed by the names that root records use.
 #[derive(Clone)]
 pub struct Providers {
-    /// Those that the server has whatever is configured.
+    /// The providers that the server always has, regardless of the CA configuration.
     own: Arc<BTreeMap<String, Arc<dyn CaProvider>>>,
     outside: Arc<Opener>,
 }
 
 impl Providers {
-    /// `builtin`, which every server has, and others, which are not waited for without bound.
+    /// Creates the registry. Every provider except `builtin` is wrapped with a timeout.
     pub fn new(builtin: Arc<BuiltinProvider>, others: &[Arc<dyn CaProvider>], ports: OutsidePorts) -> Self {
         let bounded = |provider: &Arc<dyn CaProvider>| Arc::new(Bounded(provider.clone())) as Arc<dyn CaProvider>;
         let own = others.iter().map(|provider| (provider.name().to_owned(), bounded(provider)));
@@ -40,7 +41,7 @@ impl Providers {
         Self { own: Arc::new(own), outside: Arc::new(Opener::new(builtin, ports)) }
     }
 
-    /// The one with this name.
+    /// Returns the provider with this name.
     pub fn named(&self, state: &State, name: &str) -> Result<Arc<dyn CaProvider>, ProviderError> {
         if let Some(own) = self.own.get(name) {
             return Ok(own.clone());
@@ -53,15 +54,16 @@ impl Providers {
         Err(ProviderError::Unknown { provider: name.to_owned(), known: known.join(", ") })
     }
 
-    /// The one that keeps the key of a root.
+    /// Returns the provider that holds the key of a root.
     pub fn of(&self, state: &State, root: &Root) -> Result<Arc<dyn CaProvider>, ProviderError> {
         self.named(state, &root.made.provider)
     }
 
-    /// Why the active root's provider cannot perform the scheduled rotations, if there is a schedule.
+    /// Returns the reason why the active root's provider cannot perform scheduled rotations. Returns `None` if it can,
+    /// or if no rotation is scheduled.
     pub fn schedule_obstacle(&self, state: &State) -> Option<&'static str> {
         state.rotation_period()?;
-        // A provider that cannot be opened is reported by the task that watches it.
+        // The provider health task reports a provider that cannot be opened.
         let provider = self.of(state, state.roots(Ca::Mesh).active()?).ok()?;
         (provider.bridges_by_request() && !provider.requests_bridges()).then_some(
             "AWS Private CA cannot cross-sign its own next root; run `carrack ca rotate --without-cross-signing`, or move the root to \
@@ -69,23 +71,23 @@ impl Providers {
         )
     }
 
-    /// Those outside of the servers, to configure one.
+    /// Returns the external providers, for configuring one.
     pub fn outside(&self) -> &Opener {
         &self.outside
     }
 
-    /// One with settings that are not recorded yet.
+    /// Creates a provider from settings that are not stored yet.
     pub fn with_settings(&self, id: &str, settings: &Settings) -> Arc<dyn CaProvider> {
         Arc::new(Bounded(self.outside.connect(id, settings)))
     }
 }
 
-/// A provider that answers within [`ANSWERS_WITHIN`], or has not done it.
+/// A wrapper that fails any provider operation that takes longer than [`ANSWERS_WITHIN`].
 struct Bounded(Arc<dyn CaProvider>);
 
 impl Bounded {
     async fn answer<T>(&self, doing: BoxFuture<'_, Result<T, ProviderError>>) -> Result<T, ProviderError> {
-        let reason = || format!("it did not answer within {} s", ANSWERS_WITHIN.as_secs());
+        let reason = || format!("the operation timed out after {} s", ANSWERS_WITHIN.as_secs());
         let refused = |_| ProviderError::Refused { provider: self.0.name().to_owned(), reason: reason() };
         timeout(ANSWERS_WITHIN, doing).await.map_err(refused)?
     }

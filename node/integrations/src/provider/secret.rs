@@ -1,16 +1,16 @@
-//! A secret among the settings of a provider: it is stored with them, sealed, and shown nowhere.
+//! A secret in a provider's settings. It is sealed together with the settings and never displayed.
 
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-/// See the module.
+/// A string that is zeroized on drop and redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
-    /// The secret itself. Whoever copies it wipes the copy.
+    /// Returns the plaintext. The caller must zeroize any copy.
     pub fn expose(&self) -> &str {
         &self.0
     }

@@ -1,4 +1,5 @@
-//! What a provider signs whose key is at hand, wherever it lies: issuers, bridges, and the roots that a company's own CA has certified.
+//! Signing operations for providers that expose their keys as a `Signer`: roots, issuers, cross-signed certificates,
+//! and roots that a company CA has signed.
 
 use std::sync::Arc;
 
@@ -23,12 +24,12 @@ use x509_parser::{
 
 use super::{BridgeToSign, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error};
 
-/// The CA of a root, with the signer of its key.
+/// Combines a root's certificate with the signer for its key.
 pub fn authority(root: &Root, signer: Arc<dyn Signer>) -> Result<CertificateAuthority, ProviderError> {
     CertificateAuthority::new(root.made.certificate.clone(), signer).map_err(certificate_error)
 }
 
-/// Signs a root with its own key.
+/// Creates a self-signed root certificate.
 pub fn self_signed(
     signer: &dyn Signer,
     serial: Serial,
@@ -40,7 +41,7 @@ pub fn self_signed(
     make_root_as(signer, &RootProfile { trust_domain, serial, now, ttl }, key_id).map_err(certificate_error)
 }
 
-/// The key identifier of RFC 5280 section 4.2.1.2, method 1: most CAs compute it so.
+/// Computes the key identifier of RFC 5280 section 4.2.1.2, method 1, which most CAs use.
 pub fn sha1_key_id(key: &PublicKey) -> KeyId {
     let digest = digest(&SHA1_FOR_LEGACY_USE_ONLY, key.subject_public_key());
     let mut id = KeyId([0; 20]);
@@ -72,13 +73,14 @@ pub fn bridge(authority: &CertificateAuthority, root: &Root, wanted: &BridgeToSi
     Ok(Bridge { certificate, signed_by: root.made.id, not_before, not_after })
 }
 
-/// The request of a root for a bridge to it.
+/// Creates the CSR with which another root can cross-sign this root.
 pub fn bridge_request(root: &Root, trust_domain: &TrustDomain, signer: &dyn Signer) -> Result<Der, ProviderError> {
     let facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
     build_bridge_csr(signer, &facts, trust_domain).map_err(certificate_error)
 }
 
-/// The root of a key that a company's CA has certified, and the certificates above it. `pem`: its certificate, then those above it.
+/// Validates the certificate that a company CA has issued for a key, and returns the root and its chain. `pem` contains
+/// that certificate, followed by its chain.
 pub fn certified(
     signer: &Arc<dyn Signer>,
     serial: Serial,
@@ -113,7 +115,7 @@ pub fn certified(
     Ok((root, chain))
 }
 
-/// The value of the extension that says for which names a CA may sign.
+/// Returns the raw value of a certificate's name constraints extension.
 pub(super) fn name_constraints(certificate: &Der) -> Option<Vec<u8>> {
     let (_, certificate) = X509Certificate::from_der(certificate.as_bytes()).ok()?;
     let found = certificate.extensions().iter().find(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS);

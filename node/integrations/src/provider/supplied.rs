@@ -1,5 +1,5 @@
-//! Roots that an operator brings: Consul's `PrivateKey` and `RootCert` of the CA configuration. Both are read and checked whole before
-//! anything is changed; of the key, nothing is ever repeated.
+//! Roots that an operator supplies through Consul's `PrivateKey` and `RootCert` CA settings. Both are fully validated
+//! before anything is changed. Error messages never quote any part of the key.
 
 use std::{fmt, time::Duration};
 
@@ -17,17 +17,18 @@ use zeroize::Zeroizing;
 
 use super::{BuiltinProvider, ProviderError, RootRequest, certificate_error, signing};
 
-/// What an operator supplies for the next root.
+/// The key, certificates and options that an operator supplies for the next root.
 pub struct SuppliedRoot {
-    /// `PrivateKey`: PEM of one private key, not encrypted; empty: none was given.
+    /// `PrivateKey`: one unencrypted private key in PEM. Empty if none was provided.
     pub private_key: Zeroizing<String>,
-    /// `RootCert`: PEM of its certificate, then of those above it; empty: a self-signed one is made for the key.
+    /// `RootCert`: the key's certificate, followed by its chain, in PEM. If empty, a self-signed certificate is created
+    /// for the key.
     pub root_cert: String,
     /// `LeafCertTTL`
     pub leaf_ttl: Duration,
     /// `IntermediateCertTTL`
     pub intermediate_ttl: Duration,
-    /// `ForceWithoutCrossSigning`: takes a root, too, that will be unable to cross-sign its successor.
+    /// `ForceWithoutCrossSigning`: also accepts a root that will be unable to cross-sign its successor.
     pub force_without_cross_signing: bool,
 }
 
@@ -44,60 +45,55 @@ impl fmt::Debug for SuppliedRoot {
     }
 }
 
-/// Why a supplied root is refused. Nothing was changed.
+/// The reason why a supplied root was rejected. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SuppliedRootError {
-    /// A certificate without a key; in Consul's words.
+    /// A certificate was supplied without a key. The message is Consul's.
     #[error("must provide a private key when providing a root cert")]
     CertificateWithoutKey,
-    /// Neither key nor certificate.
     #[error(
-        "neither PrivateKey nor RootCert is given; leave both out to have a root made, or give the PEM of a private key"
+        "neither PrivateKey nor RootCert has a value; omit both to generate a root, or provide a private key in PEM"
     )]
     Nothing,
-    /// No PEM block.
     #[error(
-        "PrivateKey is not a key: it has no PEM block; give the text of the key file, which begins with `-----BEGIN PRIVATE KEY-----`, not its path"
+        "PrivateKey does not contain a PEM block; provide the contents of the key file, which begin with `-----BEGIN PRIVATE KEY-----`, not its path"
     )]
     NoBlock,
-    /// A PEM block of something else.
+    /// A PEM block that is not a supported private key.
     #[error(
-        "PrivateKey has a PEM block `{label}`, which is no private key that is read here; give one block PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY, and certificates in RootCert"
+        "PrivateKey contains a PEM block `{label}`, which is not a supported private key; provide one PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY block, and put certificates in RootCert"
     )]
     OtherBlock {
-        /// Its label, escaped and cut.
+        /// The block's label, escaped and truncated.
         label: String,
     },
-    /// Several keys.
     #[error(
-        "PrivateKey has {count} private keys, exactly one is expected; give the one that belongs to the first certificate of RootCert"
+        "PrivateKey contains {count} private keys, but exactly one is expected; provide the key that matches the first certificate in RootCert"
     )]
     SeveralKeys {
-        /// How many.
         count: usize,
     },
-    /// Text beside the key.
+    /// Text outside the PEM block, or an unterminated block.
     #[error(
-        "line {line} of PrivateKey is outside of its PEM block, or the block does not end there; give the block and nothing beside it"
+        "line {line} of PrivateKey is outside the PEM block, or the block is not terminated correctly; provide only the PEM block"
     )]
     BadLine {
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// An encrypted key.
     #[error(
-        "PrivateKey is encrypted, and no passphrase is asked for here; decrypt it first, as `openssl pkey -in FILE` does: it is sealed before it is stored"
+        "PrivateKey is encrypted, and passphrases are not supported; decrypt it first, for example with `openssl pkey -in FILE` (carrack encrypts the key before storing it)"
     )]
     Encrypted,
-    /// A key that cannot be read, or of a kind that is not accepted.
-    #[error("PrivateKey is refused: {0}; give the whole text of one key of an accepted kind")]
+    /// The key cannot be parsed, or its type is not supported.
+    #[error("PrivateKey is invalid: {0}; provide the complete PEM of one key of a supported type")]
     Key(#[from] KeyError),
-    /// The certificates are refused.
+    /// The certificates were rejected.
     #[error(transparent)]
     Certificates(#[from] SuppliedError),
-    /// The life of the self-signed root is too short.
+    /// The TTL of the self-signed root is too short.
     #[error(
-        "the root for PrivateKey would live for {} (RootCertTTL), less than an issuer (IntermediateCertTTL, {}) and a leaf (LeafCertTTL, {}); set a longer RootCertTTL", span(*.root_ttl), span(*.intermediate_ttl), span(*.leaf_ttl)
+        "the root for PrivateKey would be valid for {} (RootCertTTL), which is less than the TTL of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); set a longer RootCertTTL", span(*.root_ttl), span(*.intermediate_ttl), span(*.leaf_ttl)
     )]
     TooShort {
         /// `RootCertTTL`
@@ -110,7 +106,7 @@ pub enum SuppliedRootError {
 }
 
 impl BuiltinProvider {
-    /// The root that an operator supplies, its key sealed. The kind of key in the request means nothing: the key has its own.
+    /// Imports the root that an operator supplies, and seals its key. The key type in the request is ignored.
     pub fn import_root(&self, supplied: &SuppliedRoot, request: &RootRequest) -> Result<NewRoot, ProviderError> {
         let key = read_key(&*self.maker, supplied)?;
         let signer = self.maker.signer(&key).map_err(SuppliedRootError::Key)?;
@@ -137,7 +133,7 @@ fn is_blank(text: &str) -> bool {
     text.trim().is_empty()
 }
 
-/// The key, if the text is the PEM of exactly one and nothing else.
+/// Parses `PrivateKey`, which must contain exactly one PEM key and nothing else.
 fn read_key(maker: &dyn KeyMaker, supplied: &SuppliedRoot) -> Result<SecretKey, SuppliedRootError> {
     let text: &str = &supplied.private_key;
     if is_blank(text) {
@@ -154,13 +150,14 @@ fn read_key(maker: &dyn KeyMaker, supplied: &SuppliedRoot) -> Result<SecretKey, 
     }
 }
 
-/// Labels of private keys that are read.
+/// PEM labels of the supported private key formats.
 const KEYS: [&str; 3] = ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"];
-/// What `openssl ecparam -genkey` writes before the key; the key names its curve itself.
+/// The PEM label of the block that `openssl ecparam -genkey` writes before the key. The block is ignored, because the
+/// key itself identifies its curve.
 const CURVE: &str = "EC PARAMETERS";
 const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
 
-/// How many private keys the text has, which must have nothing else.
+/// Counts the private keys in PEM text. Fails if the text contains anything else.
 fn count_keys(text: &str) -> Result<usize, SuppliedRootError> {
     if !text.contains("-----BEGIN ") {
         return Err(SuppliedRootError::NoBlock);
@@ -176,7 +173,7 @@ fn count_keys(text: &str) -> Result<usize, SuppliedRootError> {
             }
             (None, None) if line.is_empty() => {}
             (Some(label), Some(("END", end))) if label == end => open = None,
-            // The header of the older forms (RFC 1421 section 4.6.1.1).
+            // The encryption header of the legacy PEM formats (RFC 1421 section 4.6.1.1).
             (Some(_), None) if line.starts_with("Proc-Type:") && line.contains("ENCRYPTED") => {
                 return Err(SuppliedRootError::Encrypted);
             }

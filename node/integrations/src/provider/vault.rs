@@ -1,4 +1,5 @@
-//! Roots in Vault or OpenBao: a PKI mount holds their keys, and signs issuers and bridges. Leaves are never signed there.
+//! Roots in Vault or OpenBao. A PKI mount holds the root keys and signs issuers and cross-signed certificates. It never
+//! signs leaves.
 
 mod connection;
 mod next_root;
@@ -48,49 +49,50 @@ use crate::provider::{
     external::OutsidePorts, history::root_id, signing::name_constraints,
 };
 
-/// A signature must not end after its root, whose end is counted in whole seconds by another clock.
+/// Margin before the root's expiry. A certificate must not outlive its root, and Vault checks that in whole seconds
+/// against its own clock.
 const BEFORE_THE_END: Duration = Duration::from_secs(60);
-/// How the names begin that carrack gives to roots.
+/// The name prefix of the roots that carrack generates.
 const MADE_HERE: &str = "carrack-";
-/// What Vault says where no engine is mounted.
+/// Vault's error text for a path where no secrets engine is mounted.
 const NO_MOUNT: &str = "no handler for route";
-/// How often it is looked whether the token has its rights still: Vault shows certificates to everybody.
+/// Interval between checks of the token's permissions. Reading a certificate does not test them, because Vault serves
+/// certificates without authentication.
 const TRY_AGAIN: Duration = Duration::from_secs(60);
-/// How many issuers of a mount are looked through for a root.
+/// Maximum number of a mount's issuers that are searched for a root.
 const ISSUERS_MAX: usize = 200;
 
-/// The roots of one PKI mount.
+/// A CA provider for the roots in one Vault PKI mount.
 pub struct VaultProvider {
     id: String,
     settings: Arc<VaultSettings>,
     connection: Arc<Connection>,
     session: Session,
     entropy: Arc<dyn Entropy>,
-    /// By which reference the mount knows a root.
+    /// Cached Vault issuer references, by root ID.
     references: Mutex<BTreeMap<KeyId, String>>,
-    /// When the token had every right last.
+    /// The time of the last successful permission check.
     tried_at: Mutex<Option<Instant>>,
 }
 
-/// An issuer of the mount: there a root is one too.
+/// An issuer in a Vault PKI mount. Vault also calls a root an issuer.
 struct Found {
     reference: String,
-    /// Its `issuer_name`, which may be empty.
+    /// The `issuer_name`, which may be empty.
     name: String,
-    /// Its certificate and those above it, the nearest first.
+    /// The issuer's certificate in PEM, followed by its chain toward the root.
     chain: String,
     facts: CertificateFacts,
 }
 
 impl Found {
-    /// Whether carrack generated it. Only the rotation that generated it may use it.
+    /// Returns whether carrack generated this issuer. Only the rotation that generated it may use it.
     fn is_generated(&self) -> bool {
         self.name.starts_with(MADE_HERE)
     }
 }
 
 impl VaultProvider {
-    /// The provider of these settings.
     pub(crate) fn new(id: &str, settings: VaultSettings, ports: &OutsidePorts) -> Self {
         let settings = Arc::new(settings);
         let connection = Arc::new(Connection::new(settings.clone()));
@@ -113,7 +115,7 @@ impl VaultProvider {
             let token = self.session.token().await?;
             let asked = Asked { method: method.clone(), path, namespace, token: Some(token.expose()), body };
             match self.connection.ask(&asked).await {
-                // A token that has ended is refused as one without the permission is.
+                // Vault rejects an expired token in the same way as a token that lacks the permission.
                 Err(Trouble::Unknown { .. } | Trouble::Forbidden { .. })
                     if is_first && self.session.forget(&token).await =>
                 {
@@ -128,23 +130,24 @@ impl VaultProvider {
         format!("{}/{path}", self.settings.root_path)
     }
 
-    /// A policy stands last, on lines of its own, to be copied.
+    /// Converts a Vault error to a provider error. A suggested policy comes last, on separate lines, so that it can be
+    /// copied.
     fn failed(&self, trouble: &Trouble) -> ProviderError {
         let place = self.settings.place();
         let Trouble::Forbidden { needs_mount, .. } = trouble else {
-            return self.refused(format!("{trouble} at {place}"));
+            return self.refused(format!("{trouble} (Vault mount: {place})"));
         };
-        // Before it has a root there, one may have to be generated.
+        // Until a root is known in this mount, carrack may need to generate one.
         let makes_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
         let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount: *needs_mount };
-        self.refused(format!("{trouble} at {place}; this policy allows what is needed:\n{}\n", needs.policy()))
+        self.refused(format!("{trouble} (Vault mount: {place}); this policy grants the required permissions:\n{}\n", needs.policy()))
     }
 
     fn refused(&self, reason: String) -> ProviderError {
         ProviderError::Refused { provider: self.id.clone(), reason }
     }
 
-    /// An issuer by its id or name, or `default`; `None`: there is none.
+    /// Fetches an issuer by ID, by name, or as `default`. Returns `None` if it does not exist.
     async fn issuer(&self, reference: &str) -> Result<Option<Found>, ProviderError> {
         self.fetch_issuer(reference).await?.map(|data| self.parse_issuer(reference, &data)).transpose()
     }
@@ -170,13 +173,13 @@ impl VaultProvider {
 
     fn read(&self, text: &str) -> Result<CertificateFacts, ProviderError> {
         let read = pem::decode_certificates(text).map_err(|error| error.to_string()).and_then(|found| {
-            let first = found.first().ok_or("there is none")?;
+            let first = found.first().ok_or("the response contains no certificate")?;
             CertificateFacts::read(first.as_bytes()).map_err(|error| error.to_string())
         });
-        read.map_err(|why| self.refused(format!("it answers with a certificate that cannot be used: {why}")))
+        read.map_err(|why| self.refused(format!("Vault returned a certificate that cannot be used: {why}")))
     }
 
-    /// The ids of the mount's issuers, and whether it has the key of each.
+    /// Lists the IDs of the mount's issuers, and whether the mount has the key of each.
     async fn issuers(&self) -> Result<Vec<(String, bool)>, Trouble> {
         // Many load balancers reject the `LIST` method.
         let listed = match self.ask(Method::GET, &self.mount("issuers?list=true"), None).await {
@@ -190,11 +193,11 @@ impl VaultProvider {
         Ok(ids.map(|id| (id.to_owned(), about[id]["key_id"] != "")).collect())
     }
 
-    /// Whether the mount has the key of an issuer: a certificate can be imported alone.
+    /// Returns whether the mount has an issuer's key. A certificate can be imported without its key.
     async fn has_key(&self, found: &Found) -> Result<bool, ProviderError> {
         match self.issuers().await {
             Ok(issuers) => Ok(issuers.iter().all(|(id, has_key)| *id != found.reference || *has_key)),
-            // Which rights the token lacks is said together.
+            // The permission check reports all missing permissions together.
             Err(Trouble::Forbidden { .. }) => Ok(true),
             Err(trouble) => Err(self.failed(&trouble)),
         }
@@ -246,11 +249,12 @@ impl VaultProvider {
                 ),
                 error => of_mount(&error),
             };
-            self.refused(format!("its root `{subject}` at {place} cannot be used: {reason}"))
+            self.refused(format!("the root `{subject}` at {place} cannot be used: {reason}"))
         })
     }
 
-    /// The self-signed twin of a root that another CA has signed: verifiers want one.
+    /// Creates a self-signed certificate for a root that another CA has signed, because verifiers need a self-signed
+    /// trust anchor.
     async fn anchor(
         &self,
         found: &Found,
@@ -263,7 +267,7 @@ impl VaultProvider {
         let facts =
             CertificateFacts::read_signed_by(der.as_bytes(), &own.facts.public_key).map_err(certificate_error)?;
         if facts.subject != own.facts.subject || !facts.is_self_issued() || facts.key_id != own.facts.key_id {
-            return Err(self.refused("it has signed another certificate than it was asked for".into()));
+            return Err(self.refused("the certificate that Vault signed does not match the request".into()));
         }
         Ok(SignedCertificate { der, facts })
     }
@@ -278,19 +282,19 @@ impl VaultProvider {
     fn certificate_of(&self, answer: &Value) -> Result<Der, ProviderError> {
         let text = answer["data"]["certificate"].as_str().unwrap_or_default();
         let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
-        found.ok_or_else(|| self.refused("it has signed, and answers without a certificate".into()))
+        found.ok_or_else(|| self.refused("Vault's signing response does not contain a certificate".into()))
     }
 
-    /// By which reference the mount knows a root.
+    /// Returns the Vault issuer reference of a root. Fails if the mount no longer has the root.
     async fn reference(&self, root: &Root) -> Result<String, ProviderError> {
         let found = self.find(root).await?;
         found.ok_or_else(|| {
             let (id, place) = (root.made.id, self.settings.place());
-            self.refused(format!("the key of root {id} is not at {place} any more: rotate with `carrack ca rotate --without-cross-signing`, or restore the mount"))
+            self.refused(format!("the key of root {id} is no longer at {place}; restore the mount, or rotate with `carrack ca rotate --without-cross-signing`"))
         })
     }
 
-    /// The same; `None`: the mount does not have the root with its key.
+    /// Looks up the Vault issuer reference of a root. Returns `None` if the mount does not have the root and its key.
     async fn find(&self, root: &Root) -> Result<Option<String>, ProviderError> {
         if let Some(known) = self.references.lock().unwrap_or_else(PoisonError::into_inner).get(&root.made.id) {
             return Ok(Some(known.clone()));
@@ -320,7 +324,7 @@ impl VaultProvider {
         random_serial(&*self.entropy)
     }
 
-    /// Tries each permission that the steps of a rotation need, without taking one.
+    /// Checks that the token has every permission that a rotation needs, without changing anything in Vault.
     async fn try_permissions(&self, makes_root: bool, makes_mount: bool) -> Result<(), ProviderError> {
         let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount };
         let body = json!({ "paths": needs.paths() });
@@ -335,14 +339,14 @@ impl VaultProvider {
             return Ok(());
         }
         Err(self.refused(format!(
-            "its token at {} may not {}: this policy allows what is needed, and nothing more:\n{}\n",
+            "the Vault token for {} may not {}; this policy grants the required permissions and nothing more:\n{}\n",
             self.settings.place(),
             missing.join(", "),
             needs.policy()
         )))
     }
 
-    /// The same for a root that is there, unless it was tried a moment ago.
+    /// Checks the permissions that an existing root needs, unless a check succeeded recently.
     async fn try_permissions_again(&self) -> Result<(), ProviderError> {
         let tried_at = || self.tried_at.lock().unwrap_or_else(PoisonError::into_inner);
         if tried_at().is_some_and(|at| at.elapsed() < TRY_AGAIN) {
@@ -353,19 +357,21 @@ impl VaultProvider {
         Ok(())
     }
 
-    /// Whether there is an engine where the root is to be.
+    /// Returns whether a secrets engine is mounted at `RootPKIPath`.
     async fn is_mounted(&self) -> bool {
         let answer = self.ask(Method::GET, &self.mount("issuer/default/json"), None).await;
         !matches!(answer, Err(Trouble::Refused { why, .. }) if why.contains(NO_MOUNT))
     }
 }
 
-/// Certificates are checked as those of the configuration's `RootCert` are; here they are the mount's.
+/// Formats a validation error for a mount's certificates. They are validated like `RootCert`, so the message must not
+/// name that setting.
 fn of_mount(error: &SuppliedError) -> String {
     error.to_string().replace("RootCert", "its chain")
 }
 
-/// Vault answers with status 500 where there is no such issuer.
+/// Returns whether a Vault error message means that the issuer does not exist. The status does not show it: Vault
+/// responds with 500.
 fn is_absent(why: &str) -> bool {
     ["unable to find PKI issuer", "no default issuer", NO_MOUNT].iter().any(|text| why.contains(text))
 }
@@ -412,12 +418,12 @@ impl CaProvider for VaultProvider {
             let answer = self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
             let der = self.certificate_of(&answer)?;
             let root_facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
-            // Its clock may be ahead of ours: the issuer's server waits until the certificate has begun.
+            // Vault's clock may be ahead of ours. The server that gets the issuer waits until the certificate is valid.
             let now =
                 CertificateFacts::read(der.as_bytes()).map_or(wanted.now, |facts| facts.not_before.max(wanted.now));
             let facts = check_issuer(der.as_bytes(), key, &root_facts, trust_domain, now);
             let facts = facts.map_err(|error| {
-                self.refused(format!("the issuer that it has signed cannot be used: {}", chain_of(&error)))
+                self.refused(format!("the issuer certificate that Vault signed cannot be used: {}", chain_of(&error)))
             })?;
             Ok(SignedCertificate { der, facts })
         }
@@ -437,7 +443,7 @@ impl CaProvider for VaultProvider {
             let template = bridge_template(&old_root, &profile).map_err(certificate_error)?;
             let certificate = self.sign_template(&self.reference(root).await?, &template).await?;
             let facts = check_bridge(certificate.as_bytes(), &old_root, &new_root).map_err(|error| {
-                self.refused(format!("the bridge that it has signed cannot be used: {}", chain_of(&error)))
+                self.refused(format!("the cross-signed certificate from Vault cannot be used: {}", chain_of(&error)))
             })?;
             let (not_before, not_after): (Timestamp, Timestamp) = (facts.not_before, facts.not_after);
             Ok(Bridge { certificate, signed_by: root.made.id, not_before, not_after })

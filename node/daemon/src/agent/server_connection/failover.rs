@@ -1,7 +1,8 @@
-//! Failover of certificate requests. When the followed server cannot sign, the agent sends the request to the other servers.
+//! Failover of certificate requests. If the connected server cannot sign, the agent sends the request to the other
+//! servers.
 //!
-//! The agent moves its stream only to a server that has just signed, so it stays where it is while no server can sign. Only the gRPC
-//! status decides, which works with servers of every release.
+//! The agent moves its stream only to a server that has just signed, so it does not switch while no server can sign.
+//! The decision depends only on the gRPC status, which works with servers of every release.
 
 use std::time::Duration;
 
@@ -16,26 +17,26 @@ use crate::server::{
     issuance::service::{ERROR_CODE, HALT_UNKNOWN, NO_ROOM},
 };
 
-/// How much longer than its own timeout a request may take when it fails over.
+/// Extra time, beyond its own timeout, that a request may take when it fails over.
 const FAILOVER_EXTRA_TIME: Duration = Duration::from_secs(5);
 /// The timeout for connecting to one other server. An unreachable server must leave time for the next one.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The backoff after a search for a server that can sign. It doubles with each search that finds none.
+/// Initial backoff between searches for a server that can sign. It doubles with each search that finds none.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// The longest backoff.
+/// Maximum backoff between searches.
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// Limits how often the agent connects to other servers while none of them can sign.
 #[derive(Debug, Default)]
 pub(super) struct SearchBackoff {
     next_search_at: Option<Instant>,
-    /// Searches since the last successful one, including that one.
+    /// The number of searches since the last successful one, including that one.
     searches: u32,
 }
 
 impl Link {
-    /// Sends a certificate request to the followed server, and to the others if that server cannot sign. `send` must time out after
-    /// `request_timeout`. If no server signs, the error is that of the followed server.
+    /// Sends a certificate request to the connected server, and to the other servers if it cannot sign. `send` must
+    /// time out after `request_timeout`. If no server signs, returns the connected server's error.
     pub(in crate::agent) async fn request_certificate<T, F>(
         &self,
         followed: Connection,
@@ -50,7 +51,7 @@ impl Link {
             Err(status) if is_server_local(&status) => status,
             result => return result,
         };
-        // One request searches at a time. The others wait here, and then use the server that it found.
+        // Only one request searches at a time. The others wait here, and then use the server that it found.
         let Ok(mut backoff) = timeout_at(deadline, self.search_backoff.lock()).await else { return Err(failure) };
         let current = self.current.borrow().clone();
         if let Some(current) = current.filter(|current| current.server != followed.server) {
@@ -78,7 +79,7 @@ impl Link {
         for server in self.in_random_order().into_iter().filter(|server| server != failed) {
             let channel = match timeout(DIAL_TIMEOUT, self.dial(&server)).await {
                 Ok(Ok(channel)) => channel,
-                // `dial` has reported it.
+                // `dial` has already reported the error.
                 Ok(Err(_)) => continue,
                 Err(_) => {
                     self.report_connection_failure(&server, "unreachable", "the connection timed out");
@@ -87,13 +88,14 @@ impl Link {
             };
             match send(channel.clone()).await {
                 Ok(response) => return Some((Connection { server, channel }, response)),
-                Err(status) => log::debug!(%server, reason = reason(&status), "another server did not sign either"),
+                Err(status) => log::debug!(%server, reason = reason(&status), "another server also failed to sign the certificate"),
             }
         }
         None
     }
 
-    /// Makes `signer` the current server, unless the agent has already left the failed one. The stream follows the current server.
+    /// Makes `signer` the current server, unless the agent has already switched away from the failed one. The stream
+    /// then moves to the current server.
     fn fail_over(&self, failed: &str, signer: Connection, failure: &Status) {
         let to = signer.server.clone();
         let has_moved = self.current.send_if_modified(|current| {
@@ -114,8 +116,8 @@ impl Link {
     }
 }
 
-/// Whether another server might sign. A halt, a missing permission, a rate limit, an invalid request and a lack of disk space on a majority
-/// apply to the whole datacenter.
+/// Returns whether the error is specific to one server, so that another server might sign. A halt, a missing
+/// permission, a rate limit, an invalid request and a lack of disk space on a majority apply to the whole datacenter.
 fn is_server_local(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable => {

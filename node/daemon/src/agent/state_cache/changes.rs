@@ -1,4 +1,4 @@
-//! When connections to a service may be decided otherwise than before.
+//! Notifications about changes that can affect whether connections to a service are allowed.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use uuid::Uuid;
 
 use super::{Followed, HeldBundle, Known, Topic};
 
-/// What tells of changes by which connections to one service are decided.
+/// A subscription to the changes that affect authorization decisions for one service.
 pub struct DecisionChanges {
     topics: [watch::Receiver<Known>; 2],
     bundle: watch::Receiver<Option<Arc<HeldBundle>>>,
 }
 
 impl DecisionChanges {
-    /// Waits for the next one; false: the agent follows this no longer.
+    /// Waits for the next change. Returns `false` if the agent no longer watches the data.
     pub async fn next(&mut self) -> bool {
         let [intentions, revoked] = &mut self.topics;
         let changed = tokio::select! {
@@ -28,7 +28,8 @@ impl DecisionChanges {
 }
 
 impl Followed {
-    /// Tells when connections to a service may be decided otherwise than before. `secret`: of a token that may read its intentions.
+    /// Subscribes to the changes that can affect whether connections to a service are allowed. `secret` belongs to a
+    /// token that may read the service's intentions.
     pub fn decision_changes(&self, target: &Name, secret: Uuid) -> DecisionChanges {
         let topics = [Topic::Destination(target.clone()), Topic::Revoked];
         let topics = topics.map(|topic| {
@@ -41,8 +42,8 @@ impl Followed {
         DecisionChanges { topics, bundle }
     }
 
-    /// Subscribes to the bundle and the revoked leaves. The future completes at the first change after this call, or when the agent stops
-    /// following the revoked leaves.
+    /// Subscribes to the trust bundle and the revoked leaves. The future completes at the first change after this call,
+    /// or when the agent stops watching the revoked leaves.
     pub fn next_trust_change(&self) -> impl Future<Output = ()> + use<> {
         let (mut revoked, mut bundle) = (self.look_at(&Topic::Revoked, None), self.bundles());
         async move {

@@ -1,4 +1,4 @@
-//! The contact of an agent with its servers, as `carrack agent cache` shows it.
+//! The status of an agent's connection to its servers, as shown by `carrack agent cache`.
 
 use carrack_base::leaf_files::Troubles;
 use tokio::time::Instant;
@@ -9,14 +9,15 @@ pub struct Heard {
     pub at: Option<Instant>,
     /// The connected server.
     pub server: Option<String>,
-    /// Why no server is connected; while one is, the problem with the files that the agent keeps.
+    /// The reason why no server is connected. While one is connected, any problem with the certificate files that the
+    /// agent writes.
     pub trouble: Option<String>,
-    /// The message of a server that no longer accepts this agent's key. Contact with any server clears it.
+    /// The error from a server that no longer accepts this agent's key. Contact with any server clears it.
     pub removal: Option<String>,
 }
 
 impl Heard {
-    /// Adds the problem with the files, unless no server is connected.
+    /// Adds any problem with the certificate files, if a server is connected and no other error is set.
     pub(super) fn or_of_files(mut self, files: &Troubles) -> Self {
         if self.server.is_some() && self.trouble.is_none() {
             self.trouble = files.text();

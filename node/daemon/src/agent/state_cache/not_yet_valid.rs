@@ -1,4 +1,5 @@
-//! A new leaf that has not begun by this host's clock: that is behind the servers', or theirs are ahead for a moment.
+//! Detects a new leaf that is not yet valid by this host's clock. Either that clock is behind the servers', or their
+//! clocks are temporarily ahead.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -8,15 +9,16 @@ use std::{
 use carrack_authority::{issuance::BACKDATING, time::Timestamp};
 use tokio::time::Instant;
 
-/// So long such a leaf is believed, and none is asked for in vain. The servers' clocks may be right by then.
+/// After receiving a leaf that is not yet valid, the agent requests no leaves for this long. The servers' clocks may be
+/// correct again by then.
 const BELIEVED_FOR: Duration = Duration::from_secs(60);
 
-/// When the last new leaf begins, if it had not begun, and when it came.
+/// The `not_before` and the arrival time of the latest leaf, if it was not yet valid on arrival.
 #[derive(Debug, Default)]
 pub(super) struct EarlyLeaf(Mutex<Option<(Timestamp, Instant)>>);
 
 impl EarlyLeaf {
-    /// Notes when a new leaf begins; whether it has begun by this host's clock, which shows `now`.
+    /// Records a new leaf's `not_before`, and returns whether the leaf is valid at `now` on this host's clock.
     pub(super) fn has_begun(&self, not_before: Timestamp, now: Timestamp) -> bool {
         let has_begun = not_before <= now;
         let early = (!has_begun).then(|| (not_before, Instant::now()));
@@ -24,21 +26,20 @@ impl EarlyLeaf {
         has_begun
     }
 
-    /// What is wrong with this host's clock, which shows `now`.
+    /// Returns an error message if the latest leaf shows that this host's clock (`now`) is behind.
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
         let early = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (not_before, _) = early.filter(|(_, came_at)| came_at.elapsed() < BELIEVED_FOR)?;
         let early = not_before.since(now);
-        // Leaves begin so long before they are made.
+        // Leaves are backdated, so the actual skew is larger by that amount.
         (!early.is_zero()).then(|| behind(early + BACKDATING))
     }
 }
 
-/// What is wrong with a host's clock that is so far behind.
+/// Returns the error message for a host clock that is `span` behind the servers.
 pub(super) fn behind(span: Duration) -> String {
     format!(
-        "this host's clock is about {} behind that of the servers: a new leaf is not valid here yet; set the clock (`timedatectl` shows \
-         whether it is synchronised)",
+        "this host's clock is about {} behind the servers' clocks, so a new certificate is not valid here yet; correct the clock (`timedatectl` shows whether it is synchronised)",
         carrack_authority::time::readable(span)
     )
 }

@@ -1,23 +1,24 @@
-//! Whether leaves that this agent keeps are revoked, and when to look.
+//! Revocation checks for the leaves that this agent caches, and notifications when the revocation list changes.
 
 use carrack_authority::id::Serial;
 
 use super::{Followed, Known, Topic};
 
 impl Followed {
-    /// Whether a leaf is revoked, by what a server has told last.
+    /// Returns whether a leaf is revoked, according to the latest list from a server.
     pub(in crate::agent) fn is_revoked(&self, serial: &Serial) -> bool {
         let topics = self.lock();
         let known = topics.slots.get(&Topic::Revoked).map(|slot| slot.known.borrow());
         known.is_some_and(|known| matches!(&*known, Known::Revoked(revoked) if revoked.contains(serial)))
     }
 
-    /// Follows the revoked leaves from now on, has those of now looked at, and waits until they are others, or are followed no longer.
+    /// Subscribes to the revoked leaves and calls `look` to check the current list. Then waits until the list changes
+    /// or the agent stops watching it.
     pub async fn revocations_change(&self, look: impl FnOnce()) {
-        // In this order: what changes in between wakes this task.
+        // Subscribe before checking, so that a change in between wakes this task.
         let mut known = self.look_at(&Topic::Revoked, None);
         look();
-        // An error means that they are followed no longer.
+        // An error means that the agent no longer watches the list.
         drop(known.changed().await);
     }
 }

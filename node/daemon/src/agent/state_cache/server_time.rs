@@ -1,4 +1,5 @@
-//! What the servers' clocks show, as a server says when it is connected: this host's clock is behind before any new leaf shows it.
+//! The time that a server reports when the agent connects. It reveals a slow host clock before any leaf has been
+//! issued.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -7,7 +8,7 @@ use tokio::time::Instant;
 
 use super::not_yet_valid::behind;
 
-/// What a server has said last, and when.
+/// The time that a server last reported, and when the agent received it.
 #[derive(Debug, Default)]
 pub(super) struct ServersTime(Mutex<Option<(Timestamp, Instant)>>);
 
@@ -16,7 +17,7 @@ impl ServersTime {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((time, Instant::now()));
     }
 
-    /// What is wrong with this host's clock, which shows `now`: so far behind, new leaves are not valid here.
+    /// Returns an error message if this host's clock (`now`) is so far behind that new leaves are not valid here.
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
         let (time, heard_at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
         let span = time.plus(heard_at.elapsed()).since(now);

@@ -1,4 +1,4 @@
-//! Tells the datacenter what this server's agents have in use, once for each bundle.
+//! Records in the Raft log which trust bundle this server's agents are using, once per bundle revision.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,13 +19,13 @@ use crate::server::{
     reconciler::{PROPOSE_WITHIN, StepError},
 };
 
-/// Agents take a new bundle over together: they are looked at once for all that do so within this time.
+/// Debounce interval. Agents adopt a new bundle at about the same time, so their updates are handled in one check.
 const GATHER: Duration = Duration::from_millis(20);
-/// The pause after a word that did not get through.
+/// Delay before retrying a failed acknowledgement.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
-/// Without any change it is looked again this soon.
+/// Maximum interval between checks while nothing changes.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// What the plan looks at.
+/// The parts of the state that the acknowledgement plan depends on.
 const WATCHED: [WatchKey; 5] = [
     WatchKey::Roots(Ca::Mesh),
     WatchKey::Roots(Ca::Server),
@@ -34,17 +34,17 @@ const WATCHED: [WatchKey; 5] = [
     WatchKey::Agents,
 ];
 
-/// What one process knows of its time.
+/// The timers of the acknowledgement loop. They are not persisted across restarts.
 struct Memory {
-    /// The newest bundle, and since when.
+    /// The newest bundle revision, and the time at which it was first seen.
     newest: (Revision, Instant),
-    /// When lagging agents were told of.
+    /// The time at which lagging agents were last reported.
     reported: Option<Instant>,
-    /// Until when agents may be live that spoke to the process before this one.
+    /// Until this time, agents that were connected before this server restarted may still be live.
     unknown_until: Instant,
 }
 
-/// Tells it until the server stops. `is_first`: no process of this server ran before.
+/// Acknowledges trust bundles until the server stops. `is_first` is true on this server's very first start.
 pub async fn acknowledge_bundles(context: Arc<Context>, is_first: bool) {
     let mut stopped = context.stopped.clone();
     let now = Instant::now();
@@ -53,19 +53,19 @@ pub async fn acknowledge_bundles(context: Arc<Context>, is_first: bool) {
     let work = async {
         loop {
             if let Err(error) = look(&context, &mut memory).await {
-                log::debug!(error = %chain_of(&*error), "this server reports the roots of its agents again");
+                log::debug!(error = %chain_of(&*error), "cannot acknowledge the trust bundle for this server's agents; retrying");
                 sleep(TRY_AGAIN).await;
             }
         }
     };
     tokio::select! {
         () = work => {}
-        // An error means that the server itself is gone: that is an end too.
+        // An error means that the server was dropped, which also ends this task.
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
 
-/// Looks once, tells what there is to tell, or waits.
+/// Runs one iteration: proposes an acknowledgement if one is due, and otherwise waits for a change.
 async fn look(context: &Context, memory: &mut Memory) -> Result<(), StepError> {
     let (replica, node) = (&context.replica, context.identity.node);
     let state = replica.state().state.clone();
@@ -95,12 +95,12 @@ async fn look(context: &Context, memory: &mut Memory) -> Result<(), StepError> {
         Acknowledge::Tell { bundle, lagging } => {
             if lagging.count > 0 {
                 memory.reported = Some(Instant::now());
-                log::warn!(count = lagging.count, bundle = newest.0, "agents have not taken the newest bundle over");
+                log::warn!(count = lagging.count, bundle = newest.0, "some agents have not adopted the newest trust bundle");
             }
             let command = Command::AcknowledgeBundle { node, bundle, lagging };
             let proposed = replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
             proposed.outcome.accepted()?;
-            // The next look must see it, or it would be told again.
+            // Wait until the command is applied locally. Otherwise the next iteration would propose it again.
             replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
             Ok(())
         }
@@ -113,7 +113,7 @@ async fn wait_for_change(context: &Context, state: &State, wait: Duration) {
         let after = state.modified(key);
         async move {
             if context.replica.wait_for(*key, after, deadline).await.is_err() {
-                // Too many wait already: it is looked again in time.
+                // The limit on watchers has been reached, so fall back to the deadline.
                 sleep_until(deadline).await;
             }
         }

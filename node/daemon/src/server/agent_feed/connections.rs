@@ -1,5 +1,6 @@
-//! The agents that hold streams of this server's, and the ones of which two processes have one key: a data directory that was copied to a
-//! second host. The servers tell each other who has come, since such a pair may follow two of them.
+//! Tracks the agents that have streams to this server, and detects cloned agents. A cloned agent is two processes with
+//! the same key, which happens when a data directory is copied to a second host. The servers notify each other of new
+//! connections, because the two processes may connect to different servers.
 
 use std::{
     collections::BTreeMap,
@@ -23,97 +24,99 @@ use tokio::{
     time::{Duration, Instant, sleep_until, timeout},
 };
 
-/// How often the other servers are told again of agents of which two processes run.
+/// Interval at which cloned agents are reported to the other servers again.
 const TELL_AGAIN: Duration = Duration::from_secs(15);
-/// Two processes that were seen for less are one that was started anew: its former connection ends within this time.
+/// Two processes must overlap for this long to count as a clone. A shorter overlap is a restart, whose old connection
+/// closes within this time.
 const TWINS_AFTER: Duration = Duration::from_secs(45);
-/// Nobody has seen both for so long: one of them has ended.
+/// A clone is forgotten when no server has seen both processes for this long.
 const TWINS_FOR: Duration = Duration::from_secs(45);
-/// How long a stream's beginning waits for what the other servers say of its agent.
+/// Maximum time that a new stream waits for the other servers to report whether its agent is also connected to them.
 const INTRODUCED_WITHIN: Duration = Duration::from_millis(300);
-/// The most agents in one message, and the most of which two processes are remembered.
+/// Maximum number of agents in one message, and of tracked clones.
 const TOLD_MAX: usize = 1000;
 
-/// For how long an agent counts as live after its stream has ended.
+/// Returns how long an agent still counts as live after its stream has ended.
 pub(crate) fn live_after() -> Duration {
     Parameters::current().disconnected_agent_grace
 }
 
-/// An agent that holds a stream of this server's, or held one a moment ago.
+/// An agent that has a stream to this server, or recently had one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectedAgent {
-    /// The name of its host.
+    /// The node name of the agent's host.
     pub node: Name,
-    /// Where it connects from.
+    /// The agent's remote address.
     pub address: SocketAddr,
-    /// The revision of the bundle that it has in use.
+    /// The revision of the trust bundle that the agent is using.
     pub has_bundle: Revision,
-    /// Since when it holds a stream.
+    /// The time at which the agent connected.
     pub since: Instant,
     streams: Vec<Holder>,
-    /// When its last stream has ended.
+    /// The time at which the agent's last stream ended.
     gone_at: Option<Instant>,
-    /// Another server answers for it now.
+    /// Whether the agent has moved to another server, which now acknowledges bundles for it.
     is_elsewhere: bool,
 }
 
-/// Who holds a stream.
+/// The agent process that owns a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Holder {
-    /// The number of the agent's process; 0: it says none.
+    /// The random ID of the agent's process, or 0 if the agent does not send one.
     process: u64,
     address: SocketAddr,
 }
 
-/// Two processes with one agent's key.
+/// Evidence that two processes use the same agent key.
 #[derive(Clone, Copy, Debug)]
 struct Twins {
     addresses: (IpAddr, IpAddr),
-    /// When this server itself saw both, first and last.
+    /// The first and last times at which this server observed both processes itself.
     seen: Option<(Instant, Instant)>,
-    /// When another server last said that it is sure of them. That is not passed on: it would go round for as long as an agent changes servers.
+    /// The time at which another server last confirmed the clone. This is not forwarded, because it would circulate for
+    /// as long as an agent keeps switching servers.
     heard_at: Option<Instant>,
     is_reported: bool,
 }
 
-/// How a server learns of two processes.
+/// The way in which a server learned of a cloned agent.
 #[derive(Clone, Copy)]
 enum Evidence {
-    /// One of them holds a stream here.
+    /// One of the processes has a stream to this server.
     Seen,
     Heard,
 }
 
-/// An agent of which two processes run.
+/// An agent whose key is used by two processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TwinAgents {
-    /// Its key.
+    /// The digest of the agent's public key.
     pub public_key: Digest,
-    /// Where they connect from.
+    /// The remote addresses of the two processes.
     pub addresses: (IpAddr, IpAddr),
 }
 
-/// The agents that hold streams, by their keys.
+/// The agents that are connected to this server, indexed by public key.
 #[derive(Debug, Default)]
 pub struct ConnectedAgents {
     by_key: Mutex<BTreeMap<Digest, ConnectedAgent>>,
-    /// One came or went, or has another bundle.
+    /// Signals that an agent has connected, disconnected, or adopted another trust bundle.
     changed: Notify,
-    /// What all of them follow beside the bundle.
+    /// The total number of topic subscriptions, excluding the trust bundle.
     topics: AtomicUsize,
     twins: Mutex<BTreeMap<Digest, Twins>>,
     untold: Mutex<Untold>,
-    /// There is somebody to tell of.
+    /// Signals that there are agents to announce to the other servers.
     has_untold: Notify,
-    /// The others were told.
+    /// Signals that an announcement to the other servers has completed.
     has_told: Notify,
 }
 
-/// The agents of which the other servers are to be told, and whether they have the newest bundle.
+/// The agents to announce to the other servers, each with whether it has the newest trust bundle.
 #[derive(Debug, Default)]
 struct Untold {
     next: BTreeMap<Digest, bool>,
-    /// Those that they are being told of.
+    /// The announcements that are in flight.
     now: BTreeMap<Digest, bool>,
 }
 
@@ -123,7 +126,7 @@ impl Untold {
     }
 }
 
-/// Tells the other servers who follows this one, until `stopped` turns true.
+/// Announces this server's agents to the other servers, until `stopped` becomes true.
 pub async fn tell_others(replica: Replica, agents: Arc<ConnectedAgents>, mut stopped: watch::Receiver<bool>) {
     let work = async {
         let mut look_at = Instant::now() + TELL_AGAIN;
@@ -142,21 +145,21 @@ pub async fn tell_others(replica: Replica, agents: Arc<ConnectedAgents>, mut sto
     };
     tokio::select! {
         () = work => {}
-        // An error means that the server itself is gone: that is an end too.
+        // An error means that the server was dropped, which also ends this task.
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
 
 impl ConnectedAgents {
-    /// Those that hold a stream now, by their keys.
+    /// Returns the agents that currently have a stream, indexed by public key.
     pub fn by_key(&self) -> BTreeMap<Digest, ConnectedAgent> {
         let agents = self.lock();
         let connected = agents.iter().filter(|(_, agent)| agent.gone_at.is_none());
         connected.map(|(key, agent)| (*key, agent.clone())).collect()
     }
 
-    /// Those that are live, by their keys; those that are so no more, or that nobody knows any more, are forgotten. With them comes the
-    /// time until the next of them is forgotten.
+    /// Returns the live agents, and the time until the next disconnected one stops counting as live. Drops disconnected
+    /// agents that are past their grace period or no longer registered.
     pub(crate) fn live(&self, is_known: impl Fn(&Digest) -> bool) -> (Vec<ConnectedAgent>, Option<Duration>) {
         let mut agents = self.lock();
         agents.retain(|key, agent| agent.gone_at.is_none_or(|at| at.elapsed() < live_after() && is_known(key)));
@@ -166,12 +169,13 @@ impl ConnectedAgents {
         (agents.values().filter(|agent| !agent.is_elsewhere).cloned().collect(), left)
     }
 
-    /// Ends when an agent has come or gone, or has another bundle; at once if one has since this ended last.
+    /// Waits until an agent connects, disconnects, or adopts another trust bundle. Returns immediately if that has
+    /// happened since the previous call.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// Notes a stream of an agent, for as long as the answer lives.
+    /// Registers an agent's stream until the returned guard is dropped.
     pub fn enter(
         self: &Arc<Self>,
         public_key: Digest,
@@ -213,29 +217,30 @@ impl ConnectedAgents {
         }
     }
 
-    /// How many streams are open.
+    /// Returns the number of open streams.
     pub fn stream_count(&self) -> usize {
         self.lock().values().map(|agent| agent.streams.len()).sum()
     }
 
-    /// How much they follow beside the bundle.
+    /// Returns the total number of topic subscriptions, excluding the trust bundle.
     pub fn topic_count(&self) -> usize {
         self.topics.load(Ordering::Relaxed)
     }
 
-    /// Whether two processes seem to have this key. One that was started anew may seem so for some seconds.
+    /// Returns whether two processes appear to use this key. A restarted agent may appear so for a few seconds.
     pub fn has_twin(&self, public_key: &Digest) -> bool {
         self.twins().get(public_key).is_some_and(Twins::are_known)
     }
 
-    /// The agents of which two processes run.
+    /// Returns the confirmed cloned agents.
     pub fn twin_agents(&self) -> Vec<TwinAgents> {
         let twins = self.twins();
         let sure = twins.iter().filter(|(_, twins)| twins.are_sure());
         sure.map(|(key, twins)| TwinAgents { public_key: *key, addresses: twins.addresses }).collect()
     }
 
-    /// Waits until the other servers have said whether a process with this key follows them too, or for a moment.
+    /// Waits, with a short timeout, until the other servers have reported whether a process with this key is also
+    /// connected to them.
     pub async fn introduced(&self, public_key: &Digest) {
         let told = async {
             loop {
@@ -246,11 +251,11 @@ impl ConnectedAgents {
                 has_told.await;
             }
         };
-        // A server that is silent does not keep agents from their certificates.
+        // An unreachable server must not block agents from getting certificates.
         drop(timeout(INTRODUCED_WITHIN, told).await);
     }
 
-    /// Looks for pairs again, and says of those that are known that they are still there.
+    /// Scans for cloned agents again, and queues another announcement of the known ones.
     fn look_for_twins(&self) {
         let held: Vec<(Digest, Vec<Holder>)> =
             self.lock().iter().map(|(key, agent)| (*key, agent.streams.clone())).collect();
@@ -266,7 +271,7 @@ impl ConnectedAgents {
         known.into_iter().filter(|key| self.lock().contains_key(key)).for_each(|key| self.tell_of(key, false));
     }
 
-    /// What the other servers are told next; `None`: nothing.
+    /// Returns the next batch of announcements for the other servers, or `None` if there is none.
     fn next_to_tell(&self) -> Option<AgentsHere> {
         let told = {
             let mut untold = self.untold();
@@ -290,7 +295,7 @@ impl ConnectedAgents {
         Some(AgentsHere { agents: told.into_iter().filter_map(tell).collect() })
     }
 
-    /// The other servers were told, and have answered.
+    /// Processes the other servers' responses to an announcement.
     fn were_told(&self, answers: Vec<AgentsHere>) {
         for there in answers.into_iter().flat_map(|answer| answer.agents).take(TOLD_MAX) {
             let (Some(key), Ok(other)) = (key_of(&there), there.address.parse()) else { continue };
@@ -332,12 +337,12 @@ impl ConnectedAgents {
             pair.is_reported = true;
             drop(twins);
             let node = self.lock().get(&public_key).map(|agent| agent.node.to_string()).unwrap_or_default();
-            log::error!(%node, from = %one, and = %other, "two processes run with one agent's key: a data directory was copied");
+            log::error!(%node, from = %one, and = %other, "two processes run with the same agent key; the agent's data directory was copied");
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, ConnectedAgent>> {
-        // Each change is whole: a panic leaves nothing half done.
+        // Poisoning is harmless: each update is atomic, so a panic leaves no partial state.
         self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -358,7 +363,8 @@ impl AgentRegistry for ConnectedAgents {
             let process = Holder { process: there.process, address: SocketAddr::new(address, 0) };
             let own = self.lock().get_mut(&key).and_then(|agent| {
                 let own = agent.streams.iter().find(|own| own.differs(&process)).copied();
-                // It has what was waited for here. While it holds a stream here it counts here: what the other server says may be old.
+                // The agent already has the newest bundle from the other server. But while it has a stream here, it
+                // still counts here, because the other server's report may be stale.
                 agent.is_elsewhere |= there.is_current && agent.streams.is_empty();
                 own
             });
@@ -376,7 +382,7 @@ impl AgentRegistry for ConnectedAgents {
 }
 
 impl Holder {
-    /// Whether it is another process; one that says no number may be the same.
+    /// Returns whether `other` is a different process. A process without an ID may be the same one.
     fn differs(&self, other: &Self) -> bool {
         self.process != 0 && other.process != 0 && self.process != other.process
     }
@@ -422,18 +428,19 @@ fn key_of(told: &AgentHere) -> Option<Digest> {
     Some(Digest(told.public_key.as_ref().try_into().ok()?))
 }
 
-/// A stream of an agent.
+/// A guard that represents one agent stream.
 pub struct AgentPresence {
     agents: Arc<ConnectedAgents>,
     public_key: Digest,
     holder: Holder,
     topics: AtomicUsize,
-    /// The other servers know that it has the newest bundle here.
+    /// Whether the other servers have been notified that the agent has the newest trust bundle.
     is_settled: AtomicBool,
 }
 
 impl AgentPresence {
-    /// The agent has this bundle in use; `newest` is the newest one here.
+    /// Records that the agent is using the trust bundle at `revision`. `newest` is this server's latest bundle
+    /// revision.
     pub fn has_bundle(&self, revision: Revision, newest: Revision) {
         if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
             agent.has_bundle = agent.has_bundle.max(revision);
@@ -444,7 +451,7 @@ impl AgentPresence {
         }
     }
 
-    /// The stream follows so much beside the bundle.
+    /// Records the stream's number of topic subscriptions, excluding the trust bundle.
     pub fn follows(&self, topics: usize) {
         let former = self.topics.swap(topics, Ordering::Relaxed);
         self.agents.topics.fetch_add(topics, Ordering::Relaxed);

@@ -1,5 +1,6 @@
-//! Agents that renew nothing any more, found by their own certificates: each running agent renews its own at about half life. The leaves that
-//! such an agent keeps for the workloads of its host end, and nobody renews them.
+//! Detects agents that have stopped renewing certificates. Every running agent renews its client certificate at about
+//! half of its lifetime, so an overdue one reveals the problem. The leaves of such an agent's workloads will expire
+//! without being renewed.
 
 use std::{
     collections::BTreeMap,
@@ -9,28 +10,28 @@ use std::{
 
 use carrack_authority::{State, issuance::Grant, spiffe::Name, time::Timestamp, x509::validity::Validity};
 
-/// After a datacenter was off, its agents have this long to come back.
+/// Grace period before an overdue agent is reported, so that agents can reconnect after a datacenter outage.
 const OVERDUE_FOR: Duration = Duration::from_secs(300);
-/// An agent's certificate is late when so much of its life is over.
+/// An agent's certificate is overdue once this percentage of its lifetime has elapsed.
 const LATE_PERCENT: u128 = 80;
-/// The first certificate of an agent is recorded within this time.
+/// Grace period after a join, within which the agent's first certificate is recorded.
 const JOINS_WITHIN: Duration = Duration::from_secs(300);
 
-/// An agent that should have renewed its certificate.
+/// An agent that is overdue for renewing its client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Overdue {
-    /// Its host.
+    /// The node name of the agent's host.
     pub node: Name,
-    /// When its certificate ends; `None`: it has ended.
+    /// The expiry of the agent's certificate, or `None` if it has already expired.
     pub until: Option<Timestamp>,
 }
 
-/// The agents that were overdue at the last look, and since when.
+/// The agents that were overdue at the last check, each with the time at which it was first found overdue.
 #[derive(Debug, Default)]
 pub struct OverdueAgents(Mutex<BTreeMap<Name, (Timestamp, Option<Timestamp>)>>);
 
 impl OverdueAgents {
-    /// Looks at every agent.
+    /// Checks every agent's certificate, and updates the set of overdue agents.
     pub fn look(&self, state: &State, now: Timestamp) {
         let overdue = state.agents().filter(|agent| now.since(agent.joined_at) >= JOINS_WITHIN).filter_map(|agent| {
             let own = state.issuances().of_grant(&Grant::Agent(agent.node.clone())).last();
@@ -43,7 +44,7 @@ impl OverdueAgents {
         self.note(overdue, now);
     }
 
-    /// Those that have had time to come back, by name.
+    /// Returns the agents that have been overdue for longer than the grace period, sorted by name.
     pub fn lasting(&self, now: Timestamp) -> Vec<Overdue> {
         let overdue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lasting = overdue.iter().filter(|(_, (since, _))| now.since(*since) >= OVERDUE_FOR);
@@ -59,7 +60,8 @@ impl OverdueAgents {
     }
 }
 
-/// Whether a certificate should have been renewed for long; none is recorded once it has ended.
+/// Returns whether a certificate is long overdue for renewal. `dates` is `None` once it has expired, because its record
+/// is then gone.
 fn is_late(dates: Option<Validity>, now: Timestamp) -> bool {
     dates.is_none_or(|Validity { not_before, not_after }| {
         now.since(not_before).as_millis() * 100 >= not_after.since(not_before).as_millis() * LATE_PERCENT

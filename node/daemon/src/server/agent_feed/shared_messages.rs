@@ -1,4 +1,4 @@
-//! What this server tells agents, made once for all of their streams.
+//! Builds the messages that this server sends to every agent. Each is built once and shared by all streams.
 
 use std::sync::Arc;
 
@@ -23,19 +23,19 @@ use tokio::{
     time::{Duration, Instant},
 };
 
-/// How long it is waited for a change at once.
+/// Timeout of one wait for a state change.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// What every agent is told.
+/// The state that is sent to every agent.
 #[derive(Clone, Debug, Default)]
 pub struct ToldToAll {
-    /// The bundle, and the revision of the last change in it; `None`: this datacenter has not begun.
+    /// The trust bundle and the revision of its last change. `None` until the datacenter is initialized.
     pub bundle: Option<(Revision, Arc<agent::Bundle>)>,
-    /// Whether this server is being removed: its agents go to another one before it hears nothing more.
+    /// Whether this server is being removed. Its agents must move to another server before it stops receiving updates.
     pub is_leaving: bool,
 }
 
-/// The tables that it is made of.
+/// The tables that the shared messages are built from.
 const WATCHED: [WatchKey; 7] = [
     WatchKey::Roots(Ca::Mesh),
     WatchKey::Roots(Ca::Server),
@@ -45,11 +45,11 @@ const WATCHED: [WatchKey; 7] = [
     WatchKey::JwtKeys,
     WatchKey::FederatedBundles,
 ];
-/// Of how many services agents hear that their DNS names have changed. Leaves of services that changed before get them when they are
-/// renewed anyway.
+/// Maximum number of services whose DNS name changes are sent to agents. Services with older changes get their new
+/// names at the next regular renewal.
 const RENAMED_MAX: usize = 256;
 
-/// Keeps what every agent is told current until `stopped` turns true.
+/// Keeps the shared messages up to date until `stopped` becomes true.
 pub async fn tell(
     replica: Replica,
     (node, default_policy): (NodeId, DefaultPolicy),
@@ -63,7 +63,7 @@ pub async fn tell(
             let deadline = Instant::now() + LOOK_AGAIN;
             let changes = WATCHED.iter().map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
             if let (Err(error), ..) = select_all(changes).await {
-                log::warn!(%error, "agents receive changes late");
+                log::warn!(%error, "cannot watch the state; updates to agents are delayed");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
@@ -80,8 +80,8 @@ fn publish(told: &watch::Sender<Arc<ToldToAll>>, state: &State, node: NodeId, de
     let bundle = bundle.map(|bundle| (revision, bundle));
     let is_leaving = state.member(node).is_some_and(|member| member.is_leaving);
     told.send_if_modified(|told| {
-        // The revision is that of the tables, so that every server says the same of the same bundle: an agent that comes from another
-        // server tells by it who is behind.
+        // The revision comes from the tables, so every server reports the same revision for the same bundle. An agent
+        // that switches servers uses it to detect a lagging server.
         let revision_of =
             |bundle: &Option<(Revision, Arc<agent::Bundle>)>| bundle.as_ref().map(|(revision, _)| *revision);
         let is_news = revision_of(&told.bundle) != revision_of(&bundle);
@@ -92,7 +92,8 @@ fn publish(told: &watch::Sender<Arc<ToldToAll>>, state: &State, node: NodeId, de
     });
 }
 
-/// What verifiers trust, and where this datacenter's servers are; `None` before it has begun.
+/// Builds the bundle message: the data that verifiers trust, and the addresses of this datacenter's servers. Returns
+/// `None` until the datacenter is initialized.
 pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleTold> {
     let cluster = state.cluster()?;
     let stays = |member: &&Arc<Member>| !member.is_leaving;

@@ -1,5 +1,6 @@
-//! What agents follow beside the bundle. Each topic is looked up once for all streams of this server that follow it, when something in it
-//! has changed, and rings their bells. So a stream costs no waiter of the replica's, and a change one look, however many follow it.
+//! The topics that agents subscribe to in addition to the trust bundle. When a topic's data changes, the server
+//! evaluates it once and notifies every subscribed stream. A stream therefore needs no watcher of its own on the
+//! replica, and a change costs one evaluation regardless of the number of subscribers.
 
 mod subscription;
 
@@ -28,41 +29,42 @@ use uuid::Uuid;
 use self::subscription::Bell;
 pub use self::subscription::{Following, TooMuchFollowed};
 
-/// How often a secondary looks whether what it knows of tokens has grown too old.
+/// Interval at which a secondary datacenter checks whether its replicated tokens have become too stale.
 const LOOK_AT_TOKENS_EVERY: Duration = Duration::from_secs(3);
 
-/// What is followed.
+/// Data that an agent's stream can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
-    /// Whether this key is an agent's.
+    /// Whether this public key belongs to a registered agent.
     Agent(Digest),
-    /// What the token of this secret may do.
+    /// The permissions of the token whose secret has this digest.
     Token(Digest),
-    /// The intentions that a connection to this service may meet.
+    /// The intentions that apply to connections to this service.
     Destination(Name),
-    /// The same for an agent of an older release: without what is above this feature level.
+    /// Like `Destination`, for an agent of an older release. Omits intentions that need a higher feature level.
     DestinationAt(Name, FeatureLevel),
     /// The revoked leaves.
     Revoked,
 }
 
-/// What was found of a topic, for all who follow it.
+/// The current value of a topic, shared by all subscribers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
-    /// The revision of the state that it was found in.
+    /// The revision of the state that the value was computed from.
     pub revision: u64,
-    /// What is told.
+    /// The message for the subscribers.
     pub told: Told,
 }
 
 impl Found {
-    /// Whether there is nothing to follow: it is nobody's, or may not be told.
+    /// Returns whether this value ends the subscription, because the token or agent does not exist or the data cannot
+    /// be sent.
     pub fn is_end(&self) -> bool {
         matches!(self.told, Told::NoToken(_) | Told::Refused(_) | Told::Unavailable(_))
     }
 }
 
-/// The topics of one server.
+/// The topics that agents subscribe to on this server.
 pub struct Topics {
     replica: Replica,
     token_staleness_max: Option<Duration>,
@@ -77,33 +79,32 @@ struct Board {
     streams: u64,
 }
 
-/// One topic that is followed.
+/// A topic that has subscribers.
 struct Feed {
     found: Arc<Found>,
-    /// The revision of the state in which it was looked for last.
+    /// The revision at which the topic was last evaluated.
     looked_at: u64,
-    /// What it changes with.
+    /// The watch keys that the topic depends on.
     keys: Vec<WatchKey>,
-    /// By stream and number.
+    /// The subscribers, keyed by stream ID and subscription number.
     followers: BTreeMap<(u64, u32), Arc<Bell>>,
 }
 
 impl Topics {
-    /// Nothing is followed yet.
     pub fn new(replica: Replica, token_staleness_max: Option<Duration>) -> Self {
         Self { replica, token_staleness_max, board: Mutex::default() }
     }
 
-    /// How much all streams follow together.
+    /// Returns the total number of subscriptions across all streams.
     pub fn followed(&self) -> usize {
         self.lock().followed
     }
 
-    /// Looks at what changes, until `stopped` turns true.
+    /// Re-evaluates topics as the state changes, until `stopped` becomes true.
     pub async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
         let work = async {
             let mut changes = self.replica.changes();
-            // Whoever came before was not told of what has changed since.
+            // Streams that subscribed before this task started may have missed changes.
             self.look_at(|_| true).await;
             loop {
                 tokio::select! {
@@ -112,7 +113,7 @@ impl Topics {
                         Some(Changed::Everything) => self.look_at(|_| true).await,
                         None => return,
                     },
-                    // In a secondary, what is known of tokens grows old while the primary is not heard.
+                    // In a secondary datacenter, tokens become stale while the primary is unreachable.
                     () = sleep(LOOK_AT_TOKENS_EVERY), if self.token_staleness_max.is_some() => {
                         self.look_at(|topic| matches!(topic, Topic::Token(_))).await;
                     }
@@ -143,13 +144,13 @@ impl Topics {
             if let Some(feed) = self.lock().feeds.get_mut(&topic) {
                 self.look(&topic, feed);
             }
-            // Of a change that is everybody's, thousands are rung: others have work too.
+            // A global change notifies thousands of streams, so yield to other tasks.
             tokio::task::consume_budget().await;
         }
     }
 
-    /// Looks for something that is followed, and rings if it is another now. Under the board's lock, so that no state is looked at after
-    /// a newer one.
+    /// Re-evaluates a topic, and notifies its subscribers if the value has changed. The caller holds the registry's
+    /// lock, so an older state is never evaluated after a newer one.
     fn look(&self, topic: &Topic, feed: &mut Feed) {
         let state = self.replica.state().state.clone();
         if feed.is_current(topic, &state) {
@@ -178,7 +179,7 @@ impl Topics {
         Feed { found, looked_at: state.index(), keys, followers: BTreeMap::new() }
     }
 
-    /// What is to be told in this state.
+    /// Computes the message for a topic from the given state.
     fn told(&self, state: &State, topic: &Topic) -> Told {
         match topic {
             Topic::Agent(key) if state.agent_of_key(key).is_some() => Told::Alive(Nothing {}),
@@ -198,7 +199,7 @@ impl Topics {
         }
     }
 
-    /// What a token may do in this state.
+    /// Computes the message with a token's permissions from the given state.
     fn rights(&self, state: &State, secret: &Digest) -> Told {
         let now = self.replica.log_time();
         let Some(token) = state.acl().token_of_secret(secret, now) else { return Told::NoToken(Nothing {}) };
@@ -215,18 +216,18 @@ impl Topics {
     }
 
     fn lock(&self) -> MutexGuard<'_, Board> {
-        // A panic in between leaves at worst a topic that nobody follows.
+        // Poisoning is harmless: at worst, a panic leaves a topic without subscribers.
         self.board.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Board {
-    /// The one copy of a topic.
+    /// Returns the shared instance of a topic.
     fn known(&self, topic: Topic) -> Arc<Topic> {
         self.feeds.get_key_value(&topic).map_or_else(|| Arc::new(topic), |(known, _)| known.clone())
     }
 
-    /// Keeps a feed for as long as it is followed.
+    /// Stores a feed if it has subscribers, and otherwise removes it from the index.
     fn keep(&mut self, topic: Arc<Topic>, feed: Feed) {
         for key in &feed.keys {
             if !feed.followers.is_empty() {
@@ -253,7 +254,8 @@ impl Board {
 }
 
 impl Feed {
-    /// Whether nothing that it changes with has changed since it was looked at. What a token may do changes with time too.
+    /// Returns whether the topic's inputs are unchanged since its last evaluation. Always `false` for a token, whose
+    /// permissions also depend on time.
     fn is_current(&self, topic: &Topic, state: &State) -> bool {
         let is_changed = || self.keys.iter().any(|key| state.modified(key) > Revision(self.looked_at));
         !matches!(topic, Topic::Token(_)) && !is_changed()
@@ -266,7 +268,7 @@ impl Feed {
     }
 }
 
-/// Whose rights were told.
+/// Returns the accessor ID of the token in a permissions message.
 fn accessor_of(told: &Told) -> Option<AccessorId> {
     match told {
         Told::Rights(rights) => Uuid::from_slice(&rights.accessor).ok().map(AccessorId),

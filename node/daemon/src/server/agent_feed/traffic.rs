@@ -1,4 +1,5 @@
-//! What this server's agents have seen of who talks to whom enters the log seldom: at once what is new, the rest by the hour.
+//! Records the service-to-service flows that this server's agents report. To limit writes to the Raft log, new flows
+//! are recorded promptly and known flows only once an hour.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,14 +17,15 @@ use tokio::{
 
 use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
 
-/// How long reports are gathered before one entry has them all.
+/// The interval over which reports are batched into one log entry.
 const GATHERED_FOR: Duration = Duration::from_secs(5);
-/// How old the time may be at which a pair was seen last.
+/// Interval at which the last-seen time of an unchanged flow is updated.
 const SEEN_WITHIN: Duration = Duration::from_secs(3600);
-/// How often a pair may enter the log whose requests are allowed and denied by turns.
+/// Minimum interval between updates of a flow whose decision keeps alternating between allow and deny.
 const CHANGED_WITHIN: Duration = Duration::from_secs(300);
 
-/// Records what agents report until `stopped` turns true. What was counted in the last hour is lost when this server ends.
+/// Records the agents' traffic reports until `stopped` becomes true. Counts from the last hour are lost when this
+/// server exits.
 pub async fn keep_flows(context: Arc<Context>, mut stopped: watch::Receiver<bool>) {
     let work = async {
         loop {
@@ -55,7 +57,7 @@ async fn record(context: &Context) {
         Err(error) => Err(error.to_string()),
     };
     if let Err(reason) = outcome {
-        log::debug!(reason, "who talks to whom is recorded later");
+        log::debug!(reason, "cannot record the traffic flows; retrying later");
         due.into_iter().for_each(|seen| context.traffic.add(seen));
     }
 }

@@ -1,5 +1,6 @@
-//! On the leader: which servers of the datacenter have not answered it for a while. What every server must have done waits for them no
-//! longer: one that comes back takes the bundle and an issuer before it serves.
+//! Tracks, on the leader, the servers of the datacenter that have not responded for a while. Steps that need every
+//! server stop waiting for them. When such a server returns, it gets the trust bundle and an issuer before it serves
+//! requests.
 
 use std::{
     collections::BTreeSet,
@@ -11,19 +12,19 @@ use carrack_authority::id::NodeId;
 use carrack_raft::Replica;
 use tokio::time::Instant;
 
-/// How long a server may be silent and still be waited for: longer than a restart.
+/// A server that has not responded for this long is no longer waited for. This is longer than a restart takes.
 pub(crate) const ABSENT_AFTER: Duration = Duration::from_secs(60);
 
-/// What one server knows, as the leader, of the others.
+/// The leader's view of which other servers are reachable.
 #[derive(Default)]
 pub struct Presence {
-    /// The term that this server was seen to lead, and since when.
+    /// The term in which this server is the leader, and the time at which that was first observed.
     leads: Mutex<Option<(u64, Instant)>>,
 }
 
 impl Presence {
-    /// The servers that have not answered for [`ABSENT_AFTER`]; none on a server that does not lead, or only just does: what it has not
-    /// heard in that time it cannot know.
+    /// Returns the servers that have not responded for [`ABSENT_AFTER`]. The set is empty unless this server has been
+    /// the leader for at least that long, because it cannot know otherwise.
     pub fn absent(&self, replica: &Replica) -> BTreeSet<NodeId> {
         let status = replica.status();
         let (leadership, now) = (&status.leadership, Instant::now());
@@ -45,7 +46,7 @@ impl Presence {
         let absent: BTreeSet<_> = others.filter(|node| answered(node).is_none_or(|ago| ago >= ABSENT_AFTER)).collect();
         let voters = &leadership.membership.voters;
         let is_majority_there = voters.iter().filter(|voter| !absent.contains(voter)).count() > voters.len() / 2;
-        // Without a majority it is this server that is cut off, and what it says of the others is nobody's word.
+        // Without a majority, this server is the one that is partitioned, so its view of the others is unreliable.
         if is_majority_there { absent } else { BTreeSet::new() }
     }
 }

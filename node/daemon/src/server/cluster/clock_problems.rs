@@ -1,4 +1,4 @@
-//! What operators are told when the log's time and the servers' clocks differ.
+//! Messages for operators about skew between cluster time and the servers' clocks.
 
 use std::time::Duration;
 
@@ -6,19 +6,18 @@ use carrack_authority::{State, clock::AHEAD_MIN, issuance::BACKDATING, levels::C
 use carrack_base::config::duration;
 use carrack_raft::Status;
 
-/// Why no leaf is issued because of clocks.
+/// Returns the reason why clock skew has stopped issuance, if it has.
 pub(crate) fn issuing_stands(state: &State) -> Option<String> {
     let clock = state.clock();
     clock.is_too_far_ahead().then(|| {
         format!(
-            "the log's time is {} ahead of the servers' clocks, which were wrong for a while: nothing is issued, and nothing is deleted by \
-             time; look at the clocks, then run `carrack clock set-back`",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while, so issuance and time-based deletion are suspended; check the clocks, then run `carrack clock set-back`",
             duration::format(clock.ahead)
         )
     })
 }
 
-/// Why leaves that are issued now would not be valid yet.
+/// Returns the reason why a leaf that is issued now would not be valid yet, if there is one.
 pub fn leaves_are_early(state: &State, now: Timestamp, status: &Status) -> Option<String> {
     if let Some(reason) = issuing_stands(state) {
         return Some(reason);
@@ -26,43 +25,42 @@ pub fn leaves_are_early(state: &State, now: Timestamp, status: &Status) -> Optio
     let ahead = ahead(state, status);
     if !state.supports(CLOCKS) && ahead > BACKDATING {
         return Some(format!(
-            "the log's time is {} ahead of the servers' clocks, which were wrong for a while: leaves begin that much too late until \
-             `carrack upgrade finish` has raised the feature level",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; new leaves become valid that much too late until `carrack upgrade finish` has raised the feature level",
             duration::format(ahead)
         ));
     }
     let clocks = now.minus(ahead);
     let root = state.roots(Ca::Mesh).active().filter(|root| root.made.not_before > clocks)?;
     Some(format!(
-        "the active root begins at {}, and the servers' clocks show {clocks}: leaves are not valid before; the leader rotates to a \
-         root that is valid now, except from one below your own: there `carrack ca rotate` does it",
+        "the active root is not valid before {}, but the servers' clocks show {clocks}, so leaves are not valid yet either; the leader rotates to a root that is valid now, unless the active root is signed by your own CA, in which case run `carrack ca rotate`",
         root.made.not_before
     ))
 }
 
-/// A gap at which leaves are valid all the same.
+/// Returns a warning about skew that does not affect the validity of leaves.
 pub fn gap(state: &State, status: &Status) -> Option<String> {
     let ahead = ahead(state, status);
     (ahead > AHEAD_MIN).then(|| {
         format!(
-            "the log's time is {} ahead of the servers' clocks, which were wrong for a while: leaves are dated by the clocks; the log's time \
-             goes slower until both agree, or `carrack clock set-back` sets it back",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; leaves are dated by the clocks, and cluster time runs slower until both agree, unless you reset it with `carrack clock set-back`",
             duration::format(ahead)
         )
     })
 }
 
-/// What is wrong with the clock of one server, which is so many milliseconds ahead of those of a majority.
+/// Returns the message for a server whose clock is `ahead_ms` milliseconds ahead of the majority, or behind it if
+/// negative.
 pub fn wrong(server: &str, ahead_ms: i64) -> String {
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let seconds = Duration::from_secs(ahead_ms.unsigned_abs() / 1000);
     format!(
-        "the clock of server {server} is {} {direction} those of the majority: set it (`timedatectl` there shows whether it is synchronised)",
+        "the clock of server {server} is {} {direction} the majority's clocks; correct it (`timedatectl` on that server shows whether it is synchronised)",
         duration::format(seconds)
     )
 }
 
-/// How far the log's time is ahead: as recorded, or below the level at which it is, as the leader itself knows.
+/// Returns how far cluster time is ahead of the servers' clocks. It is the larger of the recorded skew and the leader's
+/// own measurement, which is the only source at feature levels that do not record the skew.
 pub(crate) fn ahead(state: &State, status: &Status) -> Duration {
     let behind = u64::try_from(status.leadership.clock.median_ahead_ms.saturating_neg()).unwrap_or_default();
     state.clock().ahead.max(Duration::from_millis(behind))

@@ -1,6 +1,7 @@
-//! Servers find each other where the recorded addresses lead nowhere: each asks whoever it can reach on the port of agents, by the recorded,
-//! the configured (`--server-address`) and the heard addresses, and is told where the others are. The certificate says who answers; where a
-//! server says that it is itself is believed by the key that is recorded for it.
+//! Lets servers find each other when their recorded addresses are outdated. A server queries the agent port at every
+//! recorded, configured (`--server-address`) and learned address, and each peer responds with the addresses of the
+//! others. The responder is authenticated by its certificate. A server's claim about its own address is accepted only
+//! if it presents the key that is recorded for it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,37 +30,38 @@ use super::{
 };
 use crate::server::grpc_client::{connect, reason};
 
-/// How long one server may take to be reached and to answer.
+/// Timeout for connecting to one server and receiving its response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// What this server asks others and tells them about places.
+/// The client and server sides of peer discovery.
 pub struct Search {
     pub own: NodeIdentity,
-    /// Where this server is reached, as it is configured.
+    /// This server's configured addresses.
     pub addresses: Addresses,
-    /// The configured addresses of others.
+    /// The configured addresses of other servers.
     pub configured: Vec<String>,
     pub dialer: AnyServerDialer,
     pub peers: Arc<Peers>,
 }
 
-/// What a server has told.
+/// A server's response to a discovery request.
 #[derive(Clone, Debug)]
 pub struct Told {
-    /// Who it is, by its certificate.
+    /// The responder's identity, from its certificate.
     pub server: ServerId,
-    /// When this server was removed, if it was.
+    /// The time at which the requesting server was removed, if it was.
     pub(crate) removed_at: Option<Timestamp>,
     servers: Vec<(NodeId, Place)>,
     wan_addresses: Vec<String>,
 }
 
-/// What came of asking at each address.
+/// The result of the discovery request to each address.
 pub(crate) type Asked = BTreeMap<String, Result<Told, String>>;
 
 impl Search {
-    /// Asks every address at which a server of this datacenter may be, and notes where the others are said to be.
-    /// `unapplied`: after a crash of all servers, their new addresses may be in the log and not in the state.
+    /// Queries every address at which a server of this datacenter may be, and records the addresses that they report.
+    /// `unapplied` is searched too: after all servers have crashed, their new addresses may be in the Raft log but not
+    /// yet in the state.
     pub async fn look(&self, state: &State, unapplied: Vec<Command>) -> Asked {
         let announced = unapplied.into_iter().filter_map(|command| match command {
             Command::AnnounceServer { addresses, .. } => Some(addresses.grpc),
@@ -76,7 +78,8 @@ impl Search {
         asked
     }
 
-    /// Where the servers of another datacenter are, by the configured addresses; beside that, what came of each that does not say.
+    /// Queries the configured addresses for the WAN addresses of another datacenter's servers. Also returns the error
+    /// of each address that failed.
     pub(crate) async fn wan_addresses_of(&self, datacenter: &Name) -> (Vec<String>, Vec<String>) {
         let (mut found, mut failures) = (Vec::new(), Vec::new());
         for (address, told) in self.ask_all(self.configured.iter().cloned()).await {
@@ -95,7 +98,7 @@ impl Search {
         let addresses: BTreeSet<String> = addresses.filter(|address| *address != self.addresses.grpc).collect();
         let asking = addresses.into_iter().map(|address| async move {
             let told = timeout(ANSWER_WITHIN, self.ask(&address)).await;
-            let told = told.unwrap_or_else(|_| Err(format!("no answer within {}", readable(ANSWER_WITHIN))));
+            let told = told.unwrap_or_else(|_| Err(format!("no response within {}", readable(ANSWER_WITHIN))));
             (address, told)
         });
         join_all(asking).await.into_iter().collect()
@@ -121,11 +124,11 @@ impl Search {
             grpc_address: self.addresses.grpc.clone(),
         };
         let response = ClusterClient::new(channel).find(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => "a server answers with a release that is too old to name the others".into(),
+            Code::Unimplemented => "the server runs a release that is too old to support discovery".into(),
             _ => reason(&status),
         })?;
         let FindResponse { removed_at_ms, servers, wan_addresses } = response.into_inner();
-        let server = server.get().cloned().ok_or("it answered without a connection")?;
+        let server = server.get().cloned().ok_or("received a response without an authenticated connection")?;
         let place = |peer: Peer| (NodeId(peer.node_id), Place { raft: peer.raft_address, grpc: peer.grpc_address });
         Ok(Told {
             server,
@@ -135,7 +138,8 @@ impl Search {
         })
     }
 
-    /// Tells another server what it asks; `shown`: the key that its connection has shown.
+    /// Handles a discovery request from another server. `shown` is the digest of the key that the peer presented in the
+    /// TLS handshake.
     pub fn answer(&self, state: &State, shown: Option<Digest>, request: FindRequest) -> Result<FindResponse, Status> {
         if *request.cluster_id != self.own.cluster.as_bytes()[..] {
             return self.answer_elsewhere(state, &request.cluster_id);
@@ -157,7 +161,7 @@ impl Search {
     fn answer_elsewhere(&self, state: &State, cluster: &[u8]) -> Result<FindResponse, Status> {
         if !state.datacenters().any(|other| other.cluster.as_bytes()[..] == *cluster) {
             let text = format!(
-                "datacenter {} does not know the datacenter of this server: it never joined, or was removed from the federation",
+                "datacenter {} does not know this server's datacenter, which never joined or was removed from the federation",
                 self.own.datacenter
             );
             return Err(Status::permission_denied(text));
@@ -167,7 +171,7 @@ impl Search {
         Ok(FindResponse { wan_addresses: own.into_iter().chain(recorded).collect(), ..FindResponse::default() })
     }
 
-    /// A server, where it was heard of last.
+    /// Returns a server with its most recently learned addresses.
     fn peer(&self, member: &Arc<carrack_authority::member::Member>) -> Peer {
         let Addresses { raft, grpc, .. } =
             if member.node == self.own.node { &self.addresses } else { &member.addresses };
@@ -185,6 +189,6 @@ impl Search {
 fn checked(address: String) -> Result<String, Status> {
     match address.parse::<HostPort>() {
         Ok(_) => Ok(address),
-        Err(reason) => Err(Status::invalid_argument(format!("an address cannot be used: {reason}"))),
+        Err(reason) => Err(Status::invalid_argument(format!("an address in the discovery request cannot be used: {reason}"))),
     }
 }

@@ -1,5 +1,6 @@
-//! Looks at the free space for the data directory. New records leave a reserve of it: to what the datacenter lives on, to deletions, and to
-//! the next snapshot, after which the log gives room back.
+//! Monitors the free disk space of the data directory. New records are rejected when they would use the disk reserve.
+//! The reserve is kept for writes that the datacenter needs to operate, for deletions, and for the next snapshot, after
+//! which log compaction frees space.
 
 use std::{
     sync::{
@@ -20,22 +21,23 @@ use futures::future::{BoxFuture, FutureExt, ready};
 
 use crate::server::reconciler::{Runs, Step, StepError, Task};
 
-/// Between two looks: a disk that takes 100 MiB a second still has most of the least reserve then.
+/// Interval between checks. At a write rate of 100 MiB/s, most of the minimum reserve is still free after one interval.
 const LOOK: Duration = Duration::from_millis(250);
-/// The same where nothing limits it: somebody may set a limit.
+/// Interval between checks while the storage has no size limit, in case a limit is set later.
 const UNLIMITED_LOOK: Duration = Duration::from_secs(3600);
-/// The part of a file system that is kept free.
+/// The default reserve is the file system's size divided by this number.
 const RESERVE_PART: u64 = 20;
-/// The least that is kept free: the log and its next snapshot need some of it even where little is stored.
+/// Minimum reserve. The log and its next snapshot need some space even if little is stored.
 const RESERVE_MIN: u64 = 64 << 20;
-/// The part that it is at most, where the file system is small.
+/// On a small file system, the reserve is at most its size divided by this number.
 const RESERVE_PART_MAX: u64 = 4;
-/// The most that is kept free.
+/// Maximum default reserve.
 const RESERVE_MAX: u64 = 2 << 30;
-/// The part of the reserve that must be free beyond it before new records are taken again: or it would go back and forth.
+/// Hysteresis: new records are accepted again once the free space exceeds the reserve by the reserve divided by this
+/// number.
 const AGAIN_PART: u64 = 8;
 
-/// See the module.
+/// The task that enforces the disk reserve.
 pub struct SpaceTask {
     replica: Replica,
     data: Arc<DataDirectory>,
@@ -64,13 +66,13 @@ impl SpaceTask {
     fn tell(&self, space: Space, reserve: u64, is_short: bool, was_short: bool) {
         let (free, reserve, path) = (space.free >> 20, reserve >> 20, self.data.root().display());
         let lack = format!(
-            "{free} MiB are free for {path}, and {reserve} MiB must be for new records to be taken (disk_reserve)"
+            "{free} MiB are free for {path}, but {reserve} MiB must be free to accept new records (disk_reserve)"
         );
         match (is_short, was_short) {
             (true, false) => {
-                log::warn!("the disk is nearly full: {lack}; free space, or give the file system more")
+                log::warn!("the disk is nearly full: {lack}; free up space, or enlarge the file system")
             }
-            (false, true) => log::info!(free, reserve, "the disk has room for new records again"),
+            (false, true) => log::info!(free, reserve, "the disk has enough free space to accept new records again"),
             _ => {}
         }
         self.is_short.store(is_short, Ordering::Relaxed);
@@ -96,7 +98,8 @@ impl Task for SpaceTask {
     }
 }
 
-/// How much must be free for new records: what is configured, or by the size of the file system, and room for the next snapshot.
+/// Returns the free space that is required to accept new records. It is the configured reserve, or a share of the file
+/// system, plus the size of the next snapshot.
 fn reserve(space: Space, configured: Option<u64>, snapshot: u64) -> u64 {
     let by_size = || {
         let least = RESERVE_MIN.min(space.total / RESERVE_PART_MAX);

@@ -1,5 +1,6 @@
-//! While this server hears no leader it looks for the other servers, and says which of them it finds where. A server that was removed while
-//! it was off learns it here: the others let it in no more, and one of them tells it.
+//! Searches for the other servers while this server has no contact with a leader, and reports where each was found.
+//! This is also how a server that was removed while it was down learns of its removal: the others reject its Raft
+//! connections, and one of them reports the removal.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -17,17 +18,18 @@ use super::{
 };
 use crate::server::reconciler::{Runs, Step, StepError, Task};
 
-/// How long this server has no contact with a leader before others are asked: longer than an election.
+/// Time without a leader before this server queries the others. This is longer than an election takes.
 const SEARCH_AFTER: Duration = Duration::from_secs(3);
-/// How long before an operator is told: those who are found have elected one by then, unless something is wrong.
+/// Time without a leader before the problem is reported to the operator. By then, the servers that were found should
+/// have elected one.
 const TELL_AFTER: Duration = Duration::from_secs(15);
-/// Between two looks.
+/// Interval between checks.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The task's name.
+/// The name of this task in `status`.
 pub const NAME: &str = "find the other servers";
 
-/// See the module.
+/// The task that searches for the other servers while no leader is known.
 pub struct LeaderlessTask {
     pub replica: Replica,
     pub search: Arc<Search>,
@@ -72,7 +74,7 @@ impl Task for LeaderlessTask {
 }
 
 impl LeaderlessTask {
-    /// Since when this server has no contact with a leader; `None`: one is.
+    /// Returns the time since which this server has had no contact with a leader, or `None` if it has contact.
     fn leaderless_since(&self) -> Option<Instant> {
         let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
         if self.replica.heard_leader().is_some() {
@@ -83,18 +85,18 @@ impl LeaderlessTask {
     }
 }
 
-/// What a server of this datacenter says of this one's removal.
+/// Returns an error message if a server of this datacenter reports that this server was removed.
 fn removed(state: &State, search: &Search, asked: &Asked) -> Option<String> {
     let of_here = asked.values().flatten().filter(|told| told.server.cluster == search.own.cluster);
     let told = of_here.into_iter().find(|told| told.removed_at.is_some())?;
     let (by, at) = (name(state, told.server.node), told.removed_at?);
     Some(format!(
-        "server {by} says that this one was removed at {at}, and its id is never used again: it answers nothing more. To join anew, make a \
-         token there with `carrack token join --node <name>`, and start with `--join` and an empty data directory"
+        "server {by} reports that this server was removed at {at}. Its ID is never used again, and it no longer serves requests. To rejoin, run `carrack token join --node <name>` on that server, and start this one with `--join` and an empty data directory"
     ))
 }
 
-/// Who is found where, and what to do. No server's data is to be given up for it: the majority that is missing may need it.
+/// Describes where each server was found, and what the operator should do. The advice must never be to discard a
+/// server's data, because restoring the quorum may need it.
 fn report(state: &State, search: &Search, voters: usize, asked: &Asked) -> String {
     let own = state.member(search.own.node).map(|member| &member.addresses);
     let moved = own.filter(|recorded| **recorded != search.addresses).map_or_else(String::new, |recorded| {
@@ -108,12 +110,10 @@ fn report(state: &State, search: &Search, voters: usize, asked: &Asked) -> Strin
     let configured: Vec<String> =
         configured.filter_map(|address| Some(configured_one(address, asked.get(address)?))).collect();
     format!(
-        "this server knows no leader: {} of the {voters} voters must run and reach each other.{moved} {}.{} Start those that are off. If \
-         servers have other addresses now, start each with `--server-address HOST[:8503]`, the address of one that runs. Keep every data \
-         directory: the datacenter needs what is in them",
+        "this server knows no leader: {} of the {voters} voters must be running and able to reach each other.{moved} {}.{} Start the servers that are down. If their addresses have changed, start each with `--server-address HOST[:8503]`, set to the address of a running server. Keep every data directory: the datacenter needs their contents to recover",
         voters / 2 + 1,
         others.join("; "),
-        if configured.is_empty() { String::new() } else { format!(" Configured: {}.", configured.join("; ")) }
+        if configured.is_empty() { String::new() } else { format!(" Configured addresses: {}.", configured.join("; ")) }
     )
 }
 
@@ -122,18 +122,18 @@ fn standing(member: &Arc<Member>, asked: &Asked) -> String {
     let is_it = |told: &Told| told.server.node == member.node;
     let found = asked.iter().find(|(_, told)| told.as_ref().is_ok_and(is_it));
     match (found, asked.get(&addresses.grpc)) {
-        (Some((address, _)), _) if *address == addresses.grpc => format!("{name} answers at {address}"),
-        (Some((address, _)), _) => format!("{name} is recorded at {}, and answers at {address}", addresses.grpc),
+        (Some((address, _)), _) if *address == addresses.grpc => format!("{name} responds at {address}"),
+        (Some((address, _)), _) => format!("{name} is recorded at {}, but responds at {address}", addresses.grpc),
         (None, Some(Err(reason))) => {
-            format!("{name} is recorded at {}, and does not answer there: {reason}", addresses.grpc)
+            format!("{name} is recorded at {}, but does not respond there: {reason}", addresses.grpc)
         }
-        (None, _) => format!("{name} is recorded at {}, where another server answers", addresses.grpc),
+        (None, _) => format!("{name} is recorded at {}, but another server responds there", addresses.grpc),
     }
 }
 
 fn configured_one(address: &str, told: &Result<Told, String>) -> String {
     match told {
         Ok(told) => format!("{address} is {}", told.server),
-        Err(reason) => format!("{address} does not answer: {reason}"),
+        Err(reason) => format!("{address} does not respond: {reason}"),
     }
 }

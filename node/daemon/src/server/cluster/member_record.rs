@@ -1,4 +1,5 @@
-//! This server's own record: where it is reached, and the server certificate by which its peers know it.
+//! Maintains this server's membership record: its addresses, and the server certificate that authenticates it to its
+//! peers.
 
 use std::sync::Arc;
 
@@ -28,10 +29,10 @@ use crate::server::{
     reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task},
 };
 
-/// The kind of the keys of server certificates: both ends are ours.
+/// The key type of server certificates. It is fixed, because carrack controls both ends of the connection.
 pub const SERVER_KEY_KIND: KeyKind = KeyKind::EcP256;
 
-/// Keeps this server's record true and its certificate fresh.
+/// The task that keeps this server's membership record accurate and renews its certificate.
 pub struct OwnRecordTask {
     pub node: NodeId,
     pub addresses: Addresses,
@@ -87,8 +88,9 @@ impl OwnRecordTask {
         self.propose(Command::RequestServerCertificate { node: self.node, request }).await
     }
 
-    /// Shows the recorded certificate from now on, with the server CA's roots behind it. False: its key is here no more, so that
-    /// another certificate must take its place while this server still has the one before.
+    /// Starts presenting the recorded certificate, followed by the server CA's roots. Returns `false` if the
+    /// certificate's key is missing. A new certificate must then be requested while this server still has the previous
+    /// one.
     fn show_newest(&self, state: &State) -> Result<bool, StepError> {
         let Some(member) = state.member(self.node) else { return Ok(true) };
         let Some(recorded) = &member.certificate else { return Ok(true) };
@@ -99,33 +101,32 @@ impl OwnRecordTask {
         let credential = match self.keys.activate_server(&chain) {
             Ok(credential) => credential,
             Err(ServerKeysError::NoKeyForCertificate) => {
-                log::warn!(until = %recorded.not_after, "the key of this server's newest certificate is missing: it requests another \
-                    certificate");
+                log::warn!(until = %recorded.not_after, "the key of this server's newest certificate is missing; requesting a new certificate");
                 return Ok(false);
             }
             Err(error) => return Err(error.into()),
         };
         self.transport.show(&credential)?;
-        log::info!(until = %recorded.not_after, "this server shows a new certificate to its peers");
+        log::info!(until = %recorded.not_after, "this server now presents a new certificate to its peers");
         Ok(true)
     }
 
     async fn propose(&self, command: Command) -> Result<Step, StepError> {
         let proposed = self.replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
         proposed.outcome.accepted()?;
-        // The next look must see it, or it would be proposed again.
+        // Wait until the command is applied locally. Otherwise the next step would propose it again.
         self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
         Ok(Step::Acted)
     }
 }
 
-/// The request for the pending server key, and the digest of that key. Repeating it is the same request's key.
+/// Returns a CSR for the pending server key, and the digest of that key. Repeated calls use the same key.
 pub(crate) fn certificate_request(keys: &ServerKeys) -> Result<(Der, Digest), StepError> {
     request_for(keys, &keys.pending_server_key(SERVER_KEY_KIND)?)
 }
 
-/// A joiner's request. A try that was answered and went no further has made the pending key the active one: the token is that
-/// key's, and so is the repeated request.
+/// Returns the CSR of a joining server. If an earlier attempt got a response but did not finish, the pending key is
+/// already the active one. The join token is bound to that key, so the retry must use it too.
 pub(crate) fn joining_request(keys: &ServerKeys) -> Result<Der, StepError> {
     let key = match keys.server()? {
         Some(credential) => credential.key,

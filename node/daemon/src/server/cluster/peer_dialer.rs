@@ -1,5 +1,5 @@
-//! Connects to the other servers of this datacenter wherever they may be: at the recorded address, and at once where each is said to be
-//! since. The one that proves to be the dialled server is taken.
+//! Connects to another server of this datacenter by dialing its recorded address and all of its learned addresses
+//! concurrently. The first connection that authenticates as that server is used.
 
 use std::{io, sync::Arc};
 
@@ -14,7 +14,7 @@ use futures::{
 
 use super::peers::Peers;
 
-/// See the module.
+/// A Raft dialer that tries a peer's recorded and learned addresses.
 pub struct PeerDialer {
     pub dialer: ServerDialer,
     pub peers: Arc<Peers>,

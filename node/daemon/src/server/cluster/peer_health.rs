@@ -1,4 +1,5 @@
-//! Which servers of the datacenter do not answer this one, and whose clocks are wrong: any server can tell, whoever leads.
+//! Detects which servers of the datacenter are unreachable from this one, and which have wrong clocks. It runs on every
+//! server, not only on the leader.
 
 mod latency;
 
@@ -14,31 +15,32 @@ use tokio::{sync::watch, time::sleep};
 pub use self::latency::LatencyMonitor;
 use crate::server::context::Context;
 
-/// How often the others are asked.
+/// Interval between probes of the other servers.
 const ASK_EVERY: Duration = Duration::from_secs(10);
-/// A server that was silent for less is one that starts anew.
+/// A server that is unreachable for less than this is assumed to be restarting.
 const SILENT_AFTER: Duration = Duration::from_secs(15);
 
-/// What came of asking the others last.
+/// The results of the latest probes of the other servers.
 #[derive(Debug, Default)]
 pub struct Silence {
-    /// Since when servers have been silent, by the log's time.
+    /// The cluster time since which each unreachable server has not responded.
     since: Mutex<BTreeMap<NodeId, Timestamp>>,
-    /// By how many milliseconds the clocks of servers are ahead of those of a majority, where that is too much.
+    /// The servers whose clocks differ too much from the majority, each with its offset in milliseconds. A positive
+    /// offset is ahead.
     wrong_clocks: Mutex<Vec<(NodeId, i64)>>,
     /// The links to other servers that are too slow.
     pub latency: LatencyMonitor,
 }
 
 impl Silence {
-    /// Those that are not just being restarted, and since when.
+    /// Returns the servers that have been unreachable for longer than a restart takes, and since when.
     pub fn lasting(&self, now: Timestamp) -> Vec<(NodeId, Timestamp)> {
         let silent = self.since.lock().unwrap_or_else(PoisonError::into_inner);
         let lasting = silent.iter().filter(|(_, since)| now.since(**since) >= SILENT_AFTER);
         lasting.map(|(node, since)| (*node, *since)).collect()
     }
 
-    /// The servers whose clocks are wrong, and by how many milliseconds they are ahead.
+    /// Returns the servers whose clocks are wrong, each with the milliseconds by which it is ahead.
     pub fn wrong_clocks(&self) -> Vec<(NodeId, i64)> {
         self.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -49,7 +51,7 @@ impl Silence {
     }
 }
 
-/// Asks the others until `stopped` turns true.
+/// Probes the other servers until `stopped` becomes true.
 pub async fn listen(context: Arc<Context>, mut stopped: watch::Receiver<bool>) {
     tokio::select! {
         biased;
@@ -64,7 +66,8 @@ async fn poll_voters(context: &Context) {
     loop {
         let former = leadership.borrow().leader;
         tokio::select! {
-            // Whoever was silent may have come back with the leader. Once consensus has ended, this fails at once each time.
+            // After a leader change, probe early, because an unreachable server may have returned. Once Raft has shut
+            // down, this wait always fails immediately.
             Ok(_) = leadership.wait_for(|now| now.leader.is_some() && now.leader != former) => {}
             () = sleep(ASK_EVERY) => {}
         }

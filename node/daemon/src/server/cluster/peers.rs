@@ -1,5 +1,6 @@
-//! The other servers of this datacenter: who may speak as which, by the recorded members, and where each is reached. A server that has
-//! moved while nobody could record it is heard of from itself or from others.
+//! The directory of this datacenter's other servers. It authorizes peers against the membership records and tracks
+//! their addresses. If a server moves while no quorum can record it, its new address is learned from that server or
+//! from others.
 
 use std::{
     collections::BTreeMap,
@@ -20,38 +21,38 @@ use uuid::Uuid;
 
 use crate::server::monitoring::reports::Reports;
 
-/// The most servers whose places are heard of: those that this server knows, and as many that came while it was away.
+/// Maximum number of servers with learned addresses: the known members, plus as many again that joined while this
+/// server was down.
 const HEARD_MAX: usize = 2 * MEMBERS_MAX;
-/// The most places of one server beside the recorded one: each is tried with every connection to it.
+/// Maximum number of learned addresses per server. Every connection to the server tries all of them.
 const PLACES_MAX: usize = 4;
 
-/// Where a server is reached by others of its datacenter, as `host:port`.
+/// The `host:port` addresses at which other servers of the datacenter reach a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Raft.
     pub raft: String,
-    /// gRPC.
     pub grpc: String,
 }
 
-/// The members as this server last applied them, and where they are said to be.
+/// The members in this server's last applied state, and their learned addresses.
 pub struct Peers {
     own: NodeId,
     cluster: Uuid,
     state: ArcSwap<State>,
     heard: Mutex<BTreeMap<NodeId, Heard>>,
-    /// The servers whose certificates have expired and been replaced, and when they expired.
+    /// The servers that present an expired certificate although it has been replaced, each with its expiry.
     outdated: Mutex<BTreeMap<NodeId, Timestamp>>,
-    /// What another server has said of this one's removal: its id is never used again.
+    /// The message from another server that reported this server's removal. A removed server's ID is never reused.
     removal: OnceLock<String>,
     pub(crate) reports: Reports,
 }
 
-/// What was heard of a server's place while this one was recorded; another record is newer.
+/// The learned addresses of a server. They apply only while `recorded` matches its membership record, because a changed
+/// record is newer.
 #[derive(Default)]
 struct Heard {
     recorded: Option<Place>,
-    /// The last first.
+    /// The addresses, most recent first.
     places: Vec<Place>,
 }
 
@@ -68,7 +69,7 @@ impl Peers {
         }
     }
 
-    /// Notes that this server was removed, as another one says: from here on it decides nothing.
+    /// Records that another server has reported this server's removal. From then on, this server makes no decisions.
     pub(crate) fn was_removed(&self, text: String) {
         if self.removal.get().is_none() {
             log::error!("{text}");
@@ -76,13 +77,13 @@ impl Peers {
         self.removal.get_or_init(|| text);
     }
 
-    /// Why this server decides nothing any more: it was removed.
+    /// Returns the removal message if this server was removed and therefore makes no decisions.
     pub fn removal(&self) -> Option<&str> {
         self.removal.get().map(String::as_str)
     }
 
-    /// Notes how dialling a server ended. A server that shows an expired certificate in whose place it has another one has forgotten that:
-    /// it runs from an old copy of its data directory.
+    /// Records the result of dialing a server. A server that presents an expired certificate although it was issued a
+    /// newer one is running from an old copy of its data directory.
     pub(crate) fn dialled<T>(&self, node: NodeId, ended: &io::Result<T>) {
         let mut outdated = self.outdated.lock().unwrap_or_else(PoisonError::into_inner);
         match ended.as_ref().map_err(PeerRefusal::inside) {
@@ -92,18 +93,18 @@ impl Peers {
         }
     }
 
-    /// When the certificate expired that a server shows although it has had another one since.
+    /// Returns the expiry of the outdated certificate that a server presents instead of its newer one.
     pub fn outdated(&self, node: NodeId) -> Option<Timestamp> {
         self.outdated.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
-    /// Follows the applied state.
+    /// Updates the membership from the applied state.
     pub fn follow(&self, state: &State) {
         self.state.store(Arc::new(state.clone()));
     }
 
-    /// Notes where a server is said to be: by itself, which ends what was said before, or by another one. It is a place to look, and no
-    /// more: who answers there proves by its certificate who it is.
+    /// Records a learned address of a server. A server's own report replaces all earlier ones. The address is only a
+    /// hint: the peer at that address must still authenticate with its certificate.
     pub(crate) fn hear(&self, node: NodeId, place: Place, is_its_own_word: bool) {
         if node == self.own {
             return;
@@ -118,13 +119,13 @@ impl Peers {
             *known = Heard { recorded, places: Vec::new() };
         }
         if known.recorded.as_ref() != Some(&place) && !known.places.contains(&place) {
-            log::info!(%node, raft = place.raft, grpc = place.grpc, "a server has another address than the recorded one");
+            log::info!(%node, raft = place.raft, grpc = place.grpc, "a server's address differs from its recorded address");
             known.places.insert(0, place);
             known.places.truncate(PLACES_MAX);
         }
     }
 
-    /// Where a server is said to be beside its recorded place, the last first.
+    /// Returns a server's learned addresses, most recent first, excluding the recorded one.
     pub(crate) fn said_of(&self, node: NodeId) -> Vec<Place> {
         let recorded = self.recorded(node);
         let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
@@ -132,7 +133,7 @@ impl Peers {
         known.map(|known| known.places.clone()).unwrap_or_default()
     }
 
-    /// Every server of which a place was heard.
+    /// Returns every server that has learned addresses.
     pub(crate) fn heard_of(&self) -> Vec<NodeId> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
@@ -145,15 +146,16 @@ impl Peers {
 }
 
 impl PeerDirectory for Peers {
-    /// A server that is not recorded here yet may be one that was admitted after what this server has applied: its certificate
-    /// vouches for it. A removed one is refused for ever, and so is another store than the recorded one.
+    /// Accepts an unknown server on the strength of its certificate, because it may have been admitted after this
+    /// server's last applied entry. Always rejects a removed server, and a server whose store ID differs from the
+    /// recorded one.
     fn check(&self, node: NodeId, store: StoreId, cluster: Uuid) -> Result<(), Refusal> {
         if cluster != self.cluster {
             return Err(Refusal::OtherCluster { found: cluster, expected: self.cluster });
         }
         let state = self.state.load();
         if let Some(removed) = state.removed_member(node) {
-            let reason = format!("it was removed at {}, and its id is never used again", removed.removed_at);
+            let reason = format!("it was removed at {}, and its ID is never used again", removed.removed_at);
             return Err(Refusal::NotMember { node, reason });
         }
         match state.member(node) {

@@ -1,11 +1,11 @@
-//! Whether the datacenter can do without a server: the voters that would stay must be a majority of themselves that answers. If they
-//! are not, a removal could not be committed, and nothing after it either.
+//! Checks whether a server can be removed without losing quorum. A majority of the remaining voters must be reachable.
+//! Otherwise neither the removal nor any later entry could be committed.
 
 use std::collections::BTreeSet;
 
 use carrack_authority::{State, id::NodeId};
 
-/// The voters that would stay without one of them, by name.
+/// The reachability of the voters that would remain after one is removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Staying {
     answering: usize,
@@ -13,7 +13,7 @@ pub struct Staying {
 }
 
 impl Staying {
-    /// Of these voters, those that would stay without `node`.
+    /// Evaluates the voters that would remain without `node`.
     pub fn without(node: NodeId, state: &State, voters: &BTreeSet<NodeId>, answers: impl Fn(&NodeId) -> bool) -> Self {
         let stay: Vec<&NodeId> = voters.iter().filter(|voter| **voter != node && voters.contains(&node)).collect();
         let silent = stay.iter().filter(|voter| !answers(voter));
@@ -21,7 +21,8 @@ impl Staying {
         Self { answering: stay.len() - silent.len(), silent }
     }
 
-    /// Why the server must stay for now, and what to do about it; `None`: the others can do without it.
+    /// Returns the reason why the server cannot be removed yet, with advice. Returns `None` if the remaining voters
+    /// have a quorum.
     pub fn hold(&self) -> Option<String> {
         let all = self.answering + self.silent.len();
         let needed = all / 2 + 1;
@@ -30,14 +31,13 @@ impl Staying {
         }
         let silent = self.silent.join(", ");
         Some(format!(
-            "of the {all} voters that would stay {needed} must answer, and only {} does: start {silent} again; if a server is lost for good, \
-             remove that one first",
+            "{needed} of the {all} remaining voters must be reachable, but only {} responded; restart {silent}, or, if a server is permanently lost, remove that one first",
             self.answering
         ))
     }
 }
 
-/// The name of a server; one that is not recorded has its id as name.
+/// Returns the name of a server, or its ID if it has no membership record.
 pub fn name(state: &State, node: NodeId) -> String {
     state.member(node).map_or_else(|| node.to_string(), |member| member.name.to_string())
 }

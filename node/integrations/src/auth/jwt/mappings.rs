@@ -13,7 +13,7 @@ use super::{
 /// 2^53. From this magnitude on, different integers parse to the same `f64`.
 const EXACT_FLOAT_LIMIT: f64 = 9_007_199_254_740_992.0;
 
-/// Each map goes from a claim name or JSON pointer to a field name.
+/// The claim mappings of a `jwt` auth method. Each map goes from a claim name or JSON pointer to a field name.
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimMappings {
     values: BTreeMap<String, String>,
@@ -30,12 +30,13 @@ impl ClaimMappings {
         values.chain(self.lists.values().map(|name| format!("list.{name}"))).collect()
     }
 
-    /// An absent or null claim is omitted from `value`, so that a selector can test its presence. In `list` it is empty.
+    /// Maps claims to the `value` and `list` fields. An absent or null claim is omitted from `value`, so that a
+    /// selector can test for its presence. In `list`, such a claim becomes an empty list.
     pub(crate) fn apply(&self, claims: &Value) -> Result<Value, String> {
         let (mut values, mut lists) = (Map::new(), Map::new());
         for (claim, name) in &self.values {
             let Some(value) = find(claims, claim) else {
-                // If several claims map to one name, only the last one decides.
+                // If several claims map to the same field name, the last mapping wins.
                 values.remove(name);
                 continue;
             };
@@ -65,7 +66,7 @@ fn find<'a>(claims: &'a Value, claim: &str) -> Option<&'a Value> {
     value.filter(|value| !value.is_null())
 }
 
-/// The error describes the type of the value.
+/// Converts a JSON scalar to a string. For any other value, the error describes its type.
 fn scalar_text(value: &Value) -> Result<String, &'static str> {
     match value {
         Value::String(text) => Ok(text.clone()),

@@ -1,4 +1,4 @@
-//! Entry points without IO into the parsers behind JWT logins, for tests and fuzz targets.
+//! IO-free entry points to the JWT login parsers, for tests and fuzz targets.
 
 use carrack_authority::time::Timestamp;
 use carrack_base::jwt::token::UnverifiedToken;
@@ -11,7 +11,8 @@ pub fn parse_key_set(text: &str) -> Result<usize, String> {
     check_static_keys(&[text.to_owned()])
 }
 
-/// Verifies a token against the `Config` of a stored method with static keys, and returns the fields that binding rules see.
+/// Verifies a token against the `Config` of a stored auth method with static keys. Returns the fields that are
+/// available to binding rules.
 pub fn verify_token(config: Value, token: &str, now: Timestamp) -> Result<Value, String> {
     let method = JwtMethod::read(config).map_err(|error| error.to_string())?;
     let KeySource::Static(texts) = &method.keys else {

@@ -75,7 +75,7 @@ fn key_source(fields: &mut Fields) -> Result<KeySource, ConfigError> {
     }
 }
 
-/// As in Consul, a single string is a list with one element. It is not split at commas.
+/// Reads a list of strings. As in Consul, a single string is a list with one element, and is not split at commas.
 fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, ConfigError> {
     match fields.value(name) {
         Value::Null => Ok(Vec::new()),
@@ -85,7 +85,8 @@ fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, Confi
     }
 }
 
-/// As in Consul, zero selects the default, a negative value disables the leeway, and a number counts nanoseconds.
+/// Reads a leeway setting. As in Consul, zero selects the default, a negative value disables the leeway, and a bare
+/// number is in nanoseconds.
 fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<Duration, ConfigError> {
     let parsed = match fields.value(name) {
         Value::Null => return Ok(default),
@@ -115,11 +116,11 @@ fn wrong_type(name: &str, expected: &str) -> ConfigError {
 fn algorithm(name: &str) -> Result<Algorithm, ConfigError> {
     Algorithm::from_name(name).ok_or_else(|| {
         let (name, known) = (Given::new(name), Algorithm::join(&Algorithm::ALL));
-        invalid(format!("the algorithm `{name}` in JWTSupportedAlgs is none of {known}"))
+        invalid(format!("the algorithm `{name}` in JWTSupportedAlgs is not supported; use one of {known}"))
     })
 }
 
-/// Parses `JWTValidationPubKeys`. This only decodes base64, which costs too little to cache.
+/// Parses `JWTValidationPubKeys`. The result is not cached, because parsing only decodes base64.
 pub(crate) fn static_keys(texts: &[String]) -> Result<KeySet, String> {
     let mut keys = KeySet::default();
     for (index, text) in texts.iter().enumerate() {

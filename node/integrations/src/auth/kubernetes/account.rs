@@ -1,34 +1,36 @@
-//! A service account, and how the token of its login remembers it: in the description, beside what Consul writes there.
+//! Kubernetes service accounts. A login records its service account in the description of the ACL token that it
+//! creates, alongside the metadata that Consul puts there.
 
 use std::fmt;
 
 use serde_json::{Map, Value};
 
-/// How the description of a login's token begins; Consul's words.
+/// The prefix of a login token's description. The text is Consul's.
 pub const DESCRIPTION: &str = "token created via login";
-/// Where it says whose login it was: `namespace/name`.
+/// The metadata key for the service account, as `namespace/name`.
 const ACCOUNT: &str = "serviceaccount";
 const UID: &str = "serviceaccount.uid";
-/// What stands before the namespace and name of a service account where Kubernetes names a user.
+/// The prefix of a service account's Kubernetes username. The namespace and the name follow it.
 const USER: &str = "system:serviceaccount:";
 
-/// A service account.
+/// A Kubernetes service account.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Account {
     pub namespace: String,
     pub name: String,
-    /// Another one after it was deleted and made again.
+    /// The UID, which changes when the service account is deleted and recreated.
     pub uid: String,
 }
 
 impl Account {
-    /// The account behind a user's name, if Kubernetes could have it.
+    /// Parses a Kubernetes username. Returns `None` unless it names a valid service account.
     pub(super) fn of_user(username: &str, uid: &str) -> Option<Self> {
         let (namespace, name) = username.strip_prefix(USER)?.split_once(':')?;
         Self::new(namespace, name, uid)
     }
 
-    /// Its names go into paths: they are DNS labels, with dots between them in the name.
+    /// Validates the names, because they are used in URL paths. The namespace must be a DNS label, and the name must
+    /// consist of dot-separated DNS labels.
     fn new(namespace: &str, name: &str, uid: &str) -> Option<Self> {
         let are_names = is_namespace(namespace) && name.len() <= 253 && name.split('.').all(is_label);
         let is_uid = !uid.is_empty() && uid.len() <= 64 && uid.bytes().all(|byte| byte.is_ascii_graphic());
@@ -36,16 +38,16 @@ impl Account {
         (are_names && is_uid).then(|| Self { namespace: own(namespace), name: own(name), uid: own(uid) })
     }
 
-    /// What clients cannot say of themselves in a login's `Meta`.
+    /// Reserved keys that clients may not set in a login's `Meta`.
     pub const NOTED: [&str; 2] = [ACCOUNT, UID];
 
-    /// Notes it among what a description says.
+    /// Adds this service account to the metadata of a token description.
     pub fn note(&self, meta: &mut Map<String, Value>) {
         meta.insert(ACCOUNT.into(), format!("{}/{}", self.namespace, self.name).into());
         meta.insert(UID.into(), self.uid.clone().into());
     }
 
-    /// The account that a description notes.
+    /// Returns the service account that is recorded in a token description.
     pub fn noted(description: &str) -> Option<Self> {
         let meta = description.strip_prefix(DESCRIPTION)?.strip_prefix(": ")?;
         let meta: Map<String, Value> = serde_json::from_str(meta).ok()?;
@@ -59,7 +61,7 @@ fn is_label(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_inside)
 }
 
-/// Whether Kubernetes could have a namespace of this name.
+/// Returns whether `text` is a valid Kubernetes namespace name.
 pub fn is_namespace(text: &str) -> bool {
     text.len() <= 63 && is_label(text)
 }

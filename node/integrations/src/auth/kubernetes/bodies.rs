@@ -1,10 +1,10 @@
-//! What Kubernetes is asked and answers, as far as it matters here.
+//! Request and response bodies of the Kubernetes API, limited to the fields that carrack uses.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// `authentication.k8s.io/v1`: who has this token?
+/// An `authentication.k8s.io/v1` request to authenticate a token.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct TokenReview<'a> {
@@ -16,7 +16,7 @@ pub(super) struct TokenReview<'a> {
 #[derive(Serialize)]
 struct TokenReviewSpec<'a> {
     token: &'a str,
-    /// None: those of the API server.
+    /// The accepted audiences. If empty, the API server's own audiences apply.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     audiences: &'a [String],
 }
@@ -28,13 +28,13 @@ impl<'a> TokenReview<'a> {
     }
 }
 
-/// The answer to a review.
+/// The response to a TokenReview.
 #[derive(Deserialize)]
 pub(super) struct Reviewed {
     pub(super) status: ReviewStatus,
 }
 
-/// A token that is refused has no `authenticated` at all.
+/// The result of a TokenReview. Kubernetes omits `authenticated` for a rejected token.
 #[derive(Deserialize)]
 pub(super) struct ReviewStatus {
     #[serde(default)]
@@ -49,12 +49,12 @@ pub(super) struct ReviewStatus {
 pub(super) struct User {
     pub(super) username: String,
     pub(super) uid: String,
-    /// What else is known: of a token that Kubernetes has put into a pod, which pod that is.
+    /// Additional attributes, such as the pod that a projected token is bound to.
     pub(super) extra: BTreeMap<String, Vec<String>>,
 }
 
 impl User {
-    /// The one text of this name; empty: there is none.
+    /// Returns the first value of the extra attribute `authentication.kubernetes.io/NAME`, or an empty string.
     pub(super) fn known(&self, name: &str) -> String {
         let found = self.extra.get(&format!("authentication.kubernetes.io/{name}"));
         found.and_then(|texts| texts.first()).cloned().unwrap_or_default()
@@ -74,7 +74,7 @@ pub(super) struct Metadata {
     pub(super) annotations: Option<BTreeMap<String, String>>,
 }
 
-/// Why something was refused.
+/// The body of a Kubernetes error response.
 #[derive(Deserialize)]
 pub(super) struct Status {
     #[serde(default)]
@@ -88,7 +88,7 @@ pub(super) struct StatusDetails {
     pub(super) kind: String,
 }
 
-/// `authorization.k8s.io/v1`: may I do that?
+/// An `authorization.k8s.io/v1` request to check one of the caller's own permissions.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct SelfSubjectAccessReview {
@@ -103,7 +103,7 @@ struct AccessReviewSpec {
     resource_attributes: ResourceAttributes,
 }
 
-/// What is to be done, to what, in every namespace.
+/// A verb on a resource, across all namespaces.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct ResourceAttributes {
     pub(super) verb: &'static str,
@@ -118,7 +118,7 @@ impl SelfSubjectAccessReview {
     }
 }
 
-/// The answer to an access review.
+/// The response to a SelfSubjectAccessReview.
 #[derive(Deserialize)]
 pub(super) struct AccessReviewed {
     pub(super) status: AccessStatus,

@@ -1,5 +1,5 @@
-//! The server CA in a ConfigMap, where pods find it: an agent or a client that starts there trusts the servers, also after that CA got
-//! another root.
+//! Publishes the server CA in a ConfigMap. Agents and clients in pods use it to trust the servers, even after the
+//! server CA's root has been rotated.
 
 use carrack_authority::{redacted::Given, spiffe::Name};
 use reqwest::StatusCode;
@@ -10,11 +10,11 @@ use crate::auth::http_client::Asked;
 
 /// The ConfigMap's name in each namespace.
 pub(crate) const CONFIG_MAP: &str = "carrack-server-ca";
-/// Its one key; servers have a file of this name, too.
+/// The ConfigMap key that holds the roots. Servers write a file with the same name.
 const KEY: &str = "server-ca.pem";
 
 impl Kubernetes {
-    /// Makes the ConfigMap of a namespace, or changes it to these roots. Other keys in it stay.
+    /// Creates or updates the server CA ConfigMap in a namespace. Other keys in the ConfigMap are preserved.
     pub async fn publish_server_ca(
         &self,
         method: &Name,
@@ -24,7 +24,7 @@ impl Kubernetes {
     ) -> Result<(), Trouble> {
         let reviewer = self.reviewer(method, settings).await?;
         let _turn = reviewer.server.turn(reviewer.deadline).await?;
-        // Kubernetes' server-side apply: it makes what is not there, and answers the same when nothing changes.
+        // Server-side apply creates the ConfigMap if it is missing, and is idempotent.
         let path = format!("/api/v1/namespaces/{namespace}/configmaps/{CONFIG_MAP}?fieldManager=carrack&force=true");
         let map = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": CONFIG_MAP }, "data": { KEY: roots },
@@ -34,12 +34,12 @@ impl Kubernetes {
         match answer.status {
             StatusCode::FORBIDDEN => {
                 let user = subject(&reviewer.token);
-                let user = user.as_deref().map_or("its account".into(), |user| Given::new(user).to_string());
+                let user = user.as_deref().map_or("the reviewer's service account".into(), |user| Given::new(user).to_string());
                 Err(Trouble::Reviewer(format!(
-                    "{user} may not create and patch configmaps in the namespace {namespace} of Kubernetes: give it a Role there that allows that"
+                    "{user} may not create and patch configmaps in the Kubernetes namespace {namespace}; bind it to a Role in that namespace that allows both"
                 )))
             }
-            StatusCode::NOT_FOUND => Err(Trouble::Away(format!("it has no namespace {namespace}"))),
+            StatusCode::NOT_FOUND => Err(Trouble::Away(format!("the Kubernetes namespace {namespace} does not exist"))),
             status => reviewer.expect(status, "patch configmaps"),
         }
     }

@@ -1,4 +1,5 @@
-//! Warnings about a reviewer token that is about to expire. Every login through its auth method fails after that.
+//! Warnings about a reviewer token that is about to expire. Once it has expired, every login through its auth method
+//! fails.
 
 use std::time::Duration;
 
@@ -7,10 +8,12 @@ use serde::Deserialize;
 
 use super::{Kubernetes, Trouble, pod::read_token, settings::Settings, unverified_claims};
 
-/// The bounds of the warning period for a stored token. Within them, the period is the last third of the token's lifetime.
+/// Bounds of the expiry warning period for a stored reviewer token. Within these bounds, the period is the last third
+/// of the token's lifetime.
 const NOTICE_MIN: Duration = Duration::from_secs(6 * 3600);
 const NOTICE_MAX: Duration = Duration::from_secs(30 * 86_400);
-/// A token file is reported in the last tenth of its lifetime. The kubelet renews a projected token when a fifth is left.
+/// A token from a file triggers a warning in the last tenth of its lifetime. The kubelet renews a projected token when
+/// a fifth is left.
 const FILE_NOTICE_DIVISOR: u32 = 10;
 /// The end of the year 9999. Later times are clamped so that they fit a [`Timestamp`].
 const SECONDS_MAX: u64 = 253_402_300_799;
@@ -18,12 +21,12 @@ const SECONDS_MAX: u64 = 253_402_300_799;
 /// The validity of a token according to its own claims.
 struct Validity {
     expires_at: Timestamp,
-    /// `None` if the token has no `iat`.
+    /// The total lifetime, or `None` if the token has no `iat` claim.
     lifetime: Option<Duration>,
 }
 
 impl Validity {
-    /// `None` for a token without an expiry, such as that of a service account Secret.
+    /// Returns `None` if the token has no expiry, like the token of a service account Secret.
     fn from_token(token: &str) -> Option<Self> {
         #[derive(Deserialize)]
         struct Claims {
@@ -43,7 +46,7 @@ impl Validity {
         self.lifetime.map_or(Duration::ZERO, |lifetime| (lifetime / FILE_NOTICE_DIVISOR).min(NOTICE_MAX))
     }
 
-    /// Describes the expiry if it is at most `notice` away.
+    /// Describes the expiry if the token has expired or expires within `notice`.
     fn describe(&self, now: Timestamp, notice: Duration) -> Option<String> {
         let expires_at = self.expires_at;
         if expires_at <= now {
@@ -54,7 +57,7 @@ impl Validity {
 }
 
 impl Kubernetes {
-    /// The warning for `status` if the method's stored reviewer token has expired or expires soon.
+    /// Returns a warning for `status` if the auth method's stored reviewer token has expired or expires soon.
     pub fn expiry_problem(
         &self,
         method: &Name,
@@ -64,7 +67,8 @@ impl Kubernetes {
         self.stored_expiry(method, settings, now, Validity::stored_notice)
     }
 
-    /// The warning for an operator who writes the method. It comes earlier, because clusters shorten the requested lifetime.
+    /// Returns an expiry warning for an operator who creates or updates the auth method. It warns earlier than
+    /// `status`, because clusters may shorten the requested token lifetime.
     pub fn expiry_warning(
         &self,
         method: &Name,

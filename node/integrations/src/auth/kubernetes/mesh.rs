@@ -1,4 +1,5 @@
-//! Selects the auth method that reviews the tokens of Linkerd's or Istio's proxies, and reports what stops their certificates.
+//! Selects the auth method that reviews the tokens of Linkerd or Istio proxies, and reports problems that prevent those
+//! proxies from getting certificates.
 
 use std::{
     collections::BTreeSet,
@@ -34,7 +35,7 @@ pub struct Mesh {
     configured_method: Option<Name>,
     /// Distinguishes this mesh's certificates from the other mesh's in the issuance log.
     is_own_identity: fn(&Identity) -> bool,
-    /// The error of the latest review, with the revision of the auth method that it used.
+    /// The error of the latest TokenReview, with the revision of the auth method that it used.
     review_failure: Mutex<Option<(Revision, String)>>,
 }
 
@@ -59,7 +60,8 @@ impl Mesh {
         }
     }
 
-    /// The configured auth method, or else the oldest of the type `kubernetes`, so that creating another one changes nothing.
+    /// Returns the configured auth method. The default is the oldest `kubernetes` method, so that creating another
+    /// method does not change the selection.
     pub fn method<'a>(&self, state: &'a State) -> Result<&'a Arc<AuthMethod>, String> {
         let setting = self.setting;
         let create =
@@ -81,13 +83,15 @@ impl Mesh {
         }
     }
 
-    /// Records whether the TokenReview for a proxy's token completed. Refusing the token is not a failure.
+    /// Records whether the TokenReview of a proxy's token completed. A review that rejects the token does not count as
+    /// a failure.
     pub fn record_review(&self, method: &AuthMethod, failure: Option<String>) {
         *self.review_failure.lock().unwrap_or_else(PoisonError::into_inner) =
             failure.map(|text| (method.modified, text));
     }
 
-    /// The warning for an operator who writes an auth method while this mesh has several to choose from.
+    /// Returns a warning if the mesh has no configured auth method and several candidates exist. It is shown to an
+    /// operator who creates or updates an auth method.
     pub fn ambiguity_warning(&self, state: &State) -> Option<String> {
         let is_ambiguous = self.configured_method.is_none() && kubernetes_methods(state).count() > 1;
         let method = self.method(state).ok().filter(|_| is_ambiguous)?;
@@ -98,7 +102,7 @@ impl Mesh {
         ))
     }
 
-    /// Explains why proxies get no certificates from this server.
+    /// Returns the reason why proxies cannot get certificates from this server, if there is one.
     pub fn problem(&self, state: &State) -> Option<String> {
         let cause = match self.method(state) {
             Ok(method) => self.failure_of(method).or_else(|| self.method_change(state, &method.name))?,
@@ -112,10 +116,11 @@ impl Mesh {
         failure.filter(|(revision, _)| *revision == method.modified).map(|(_, text)| text)
     }
 
-    /// Detects that the default has moved to another cluster's method, because the oldest method was deleted.
+    /// Detects that the default auth method now belongs to another Kubernetes cluster, because the oldest method was
+    /// deleted.
     ///
-    /// The evidence is the issuance log, so it survives restarts. A review's digest covers the service account's UID: two methods
-    /// that reviewed the same account belong to the same cluster.
+    /// The check uses the issuance log, so it survives restarts. A review's digest covers the service account's UID, so
+    /// two methods that reviewed the same account belong to the same cluster.
     fn method_change(&self, state: &State, current: &Name) -> Option<String> {
         if self.configured_method.is_some() {
             return None;
@@ -132,8 +137,7 @@ impl Mesh {
         let is_same_cluster = reviews().any(|review| review.method == *current && accounts.contains(&review.digest));
         (!is_same_cluster).then(|| {
             format!(
-                "they were certified through the auth method `{former}`, but the oldest method is now `{current}`, which may belong to \
-                 another cluster; set {} on every server to the right method, and create that method again if it was deleted",
+                "their certificates were issued through the auth method `{former}`, but the oldest method is now `{current}`, which may belong to another cluster; set {} on every server to the correct method, and recreate that method if it was deleted",
                 self.setting
             )
         })

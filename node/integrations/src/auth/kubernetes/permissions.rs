@@ -1,4 +1,4 @@
-//! Whether the reviewer may do what it is for, and what an operator applies if not.
+//! Checks the RBAC permissions of the reviewer token, and generates a manifest that grants the missing ones.
 
 use carrack_authority::spiffe::Name;
 use reqwest::StatusCode;
@@ -12,15 +12,18 @@ use super::{
     subject,
 };
 
-/// What a reviewer does.
+/// The permissions that the reviewer token needs.
 pub(super) const NEEDED: [ResourceAttributes; 2] = [
     ResourceAttributes { verb: "create", group: "authentication.k8s.io", resource: "tokenreviews" },
     ResourceAttributes { verb: "get", group: "", resource: "serviceaccounts" },
 ];
 
 impl Kubernetes {
-    /// Refuses a reviewer that Kubernetes does not know, or that can review nothing. Who may look at service accounts in some namespaces
-    /// alone is good for those: then the answer is what to apply for the others.
+    /// Checks the permissions of the reviewer token. Fails if Kubernetes rejects the token or does not let it create
+    /// TokenReviews.
+    ///
+    /// A token that can read service accounts in only some namespaces still works for those. In that case, returns a
+    /// warning with the manifest that grants access to the others.
     pub async fn check_reviewer(&self, method: &Name, settings: &Settings) -> Result<Option<String>, Trouble> {
         let reviewer = self.reviewer(method, settings).await?;
         let mut missing = Vec::new();
@@ -30,8 +33,8 @@ impl Kubernetes {
             let asked = (path, post(&body)?);
             let answer = reviewer.server.ask(asked, &reviewer.token, reviewer.deadline).await?;
             if answer.status == StatusCode::FORBIDDEN {
-                // Who may not even ask finds out at the first login.
-                return Err(Trouble::Away("it does not say what the reviewer may do".into()));
+                // The permissions cannot be checked, so a missing one only shows at the first login.
+                return Err(Trouble::Away("the API server does not allow the reviewer token to check its own permissions".into()));
             }
             reviewer.expect(answer.status, "create selfsubjectaccessreviews")?;
             let reviewed: AccessReviewed = answer.read("SelfSubjectAccessReview")?;

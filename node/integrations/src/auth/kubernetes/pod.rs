@@ -1,4 +1,5 @@
-//! What Kubernetes gives to a pod so that it can ask the API server: an address, a CA, and a token that is renewed in its file.
+//! The in-cluster configuration that Kubernetes gives a pod: the API server's address, its CA, and a token file that is
+//! renewed automatically.
 
 use std::{
     io::ErrorKind,
@@ -11,10 +12,10 @@ use zeroize::Zeroizing;
 
 use super::{TOKEN_BYTES_MAX, Trouble, settings::base_url};
 
-/// Where every pod has its token and the cluster's CA, unless it has opted out.
+/// The directory with the service account token and the cluster's CA, unless the pod has opted out of mounting it.
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The pod in which this server runs, if it does.
+/// The in-cluster configuration of this server's pod, if the server runs in one.
 pub struct Pod {
     /// The API server's host and port.
     address: Option<(String, String)>,
@@ -22,37 +23,37 @@ pub struct Pod {
 }
 
 impl Pod {
-    /// As the process finds itself.
+    /// Reads the in-cluster configuration from the environment of this process.
     pub fn of_process() -> Self {
         let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
         let address = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT"));
         Self { address, directory: DIRECTORY.into() }
     }
 
-    /// Whether it is one.
+    /// Returns whether this server runs in a pod.
     pub const fn is_there(&self) -> bool {
         self.address.is_some()
     }
 
-    /// The API server.
+    /// Returns the in-cluster URL of the API server.
     pub(super) fn url(&self) -> Result<String, Trouble> {
-        let why = "it has no Host, and this server runs in no pod that would tell it";
+        let why = "Host is not set, and this server does not run in a Kubernetes pod";
         let (host, port) = self.address.as_ref().ok_or_else(|| Trouble::Away(why.into()))?;
         let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
         base_url(&format!("{host}:{port}")).map_err(Trouble::Away)
     }
 
-    /// The cluster's CA; `None`: the pod has no file with it.
+    /// Reads the cluster's CA. Returns `None` if the pod has no CA file.
     pub(super) async fn ca(&self) -> Result<Option<String>, Trouble> {
         let path = self.directory.join("ca.crt");
         match read_text(&path, PEM_BYTES_MAX).await {
             Ok(text) => Ok(Some(text.to_string())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Trouble::Away(format!("its CA in {} cannot be read: {error}", path.display()))),
+            Err(error) => Err(Trouble::Away(format!("the cluster's CA in {} cannot be read: {error}", path.display()))),
         }
     }
 
-    /// The pod's own token, as it is now.
+    /// Reads the pod's current service account token.
     pub(super) async fn token(&self) -> Result<Zeroizing<String>, Trouble> {
         read_token(&self.directory.join("token")).await
     }
@@ -64,18 +65,18 @@ impl Pod {
     }
 }
 
-/// A reviewer's token in a file. Whatever else is in it goes nowhere: the API server is somebody's choice who may not read this machine's
-/// files.
+/// Reads a reviewer token from a file. Content that is not a JWT is never sent: the user who chooses the API server is
+/// not necessarily allowed to read this machine's files.
 pub(super) async fn read_token(path: &Path) -> Result<Zeroizing<String>, Trouble> {
     let failed = |why: &str| {
-        // Where files are is not for whoever logs in.
-        log::warn!(path = %path.display(), why, "a reviewer's token cannot be read");
-        Trouble::Reviewer("its file on this server cannot be read, or holds no JWT: the server's log says why".into())
+        // Do not disclose file paths to clients that log in.
+        log::warn!(path = %path.display(), why, "the reviewer token file cannot be read");
+        Trouble::Reviewer("the token file on this server cannot be read or does not contain a JWT; see the server's log for details".into())
     };
     let text = read_text(path, TOKEN_BYTES_MAX).await.map_err(|error| failed(&error.to_string()))?;
     let token = Zeroizing::new(text.trim().to_owned());
     if UnverifiedToken::parse(&token).is_err() {
-        return Err(failed("it holds no JWT"));
+        return Err(failed("the file does not contain a JWT"));
     }
     Ok(token)
 }

@@ -1,4 +1,4 @@
-//! One API server: how many requests it is sent at once, and how often again when it cannot answer.
+//! A client for one Kubernetes API server, with a concurrency limit and retries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,16 +17,16 @@ use crate::auth::{
     http_client::{ApiClient, ApiServers, Asked},
 };
 
-/// How many logins ask one API server at once.
+/// Maximum number of logins that call one API server concurrently.
 pub(super) const ASKING_MAX: usize = 64;
-/// How many more wait for their turn: a deployment that starts.
+/// Maximum number of queued logins. The queue absorbs the burst when a Deployment starts.
 const WAITING_MAX: usize = 1024;
-/// How often a request is sent at most.
+/// Maximum number of attempts per request.
 const TRIES: u32 = 4;
-/// The pause before the second time; it doubles.
+/// Delay before the first retry. It doubles with each retry.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One API server, with the connections to it.
+/// A Kubernetes API server and its connection pool.
 pub(super) struct ApiServer {
     client: Box<dyn ApiClient>,
     entropy: Arc<dyn Entropy>,
@@ -34,24 +34,24 @@ pub(super) struct ApiServer {
     waiting: Semaphore,
 }
 
-/// A question in JSON.
+/// Builds a POST request with a JSON body.
 pub(super) fn post<T: Serialize>(question: &T) -> Result<Asked, Trouble> {
     let body = serde_json::to_vec(question);
-    body.map(Asked::Post).map_err(|error| Trouble::Away(format!("the question cannot be written: {error}")))
+    body.map(Asked::Post).map_err(|error| Trouble::Away(format!("cannot serialize the request: {error}")))
 }
 
-/// What it answered.
+/// A response from the Kubernetes API server.
 pub(super) struct Answer {
     pub(super) status: StatusCode,
     body: Vec<u8>,
 }
 
 impl Answer {
-    /// The body, if it is what was asked for.
+    /// Deserializes the body. `what` names the expected object in the error message.
     pub(super) fn read<T: DeserializeOwned>(&self, what: &str) -> Result<T, Trouble> {
-        // The error is left out: it could repeat a token.
+        // Omit the parse error, because it could contain a token.
         serde_json::from_slice(&self.body)
-            .map_err(|_| Trouble::Away(format!("it answers with something that is no {what}")))
+            .map_err(|_| Trouble::Away(format!("the response is not a valid {what}")))
     }
 }
 
@@ -65,7 +65,7 @@ impl ApiServer {
         })
     }
 
-    /// A turn to ask it, until the deadline.
+    /// Waits for a concurrency permit until the deadline.
     pub(super) async fn turn(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, Trouble> {
         if let Ok(turn) = self.asking.try_acquire() {
             return Ok(turn);
@@ -75,7 +75,8 @@ impl ApiServer {
         turn.ok().and_then(Result::ok).ok_or(Trouble::Busy)
     }
 
-    /// Its answer, also a refusal. What passes by itself is asked again until the deadline.
+    /// Sends a request and returns the response, even if it has an error status. Transient failures are retried until
+    /// the deadline.
     pub(super) async fn ask(
         &self,
         (path, asked): (&str, Asked),
@@ -85,7 +86,7 @@ impl ApiServer {
         let (mut pause, mut tried) = (PAUSE, 1);
         loop {
             let Ok(answer) = timeout_at(deadline, self.client.send(path, asked.clone(), token)).await else {
-                return Err(Trouble::Away("it does not answer in time".into()));
+                return Err(Trouble::Away("the request timed out".into()));
             };
             let answer = answer.and_then(|answer| {
                 let status = StatusCode::from_u16(answer.status).map_err(|error| error.to_string())?;
@@ -93,7 +94,7 @@ impl ApiServer {
             });
             let why = match answer {
                 Ok(answer) if !is_passing(answer.status) => return Ok(answer),
-                Ok(answer) => format!("it answers with status {}", answer.status.as_u16()),
+                Ok(answer) => format!("the API server responded with HTTP status {}", answer.status.as_u16()),
                 Err(why) => why,
             };
             let wait = pause + up_to_half(pause, &*self.entropy);

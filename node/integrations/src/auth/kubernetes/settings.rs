@@ -1,5 +1,5 @@
-//! The settings of an auth method of the type `kubernetes`: Consul's, and a few beside them. The reviewer's token is sealed before it is
-//! here.
+//! The settings of a `kubernetes` auth method: those of Consul, plus a few extensions. The reviewer token is already
+//! sealed when it is stored in them.
 
 use std::{collections::BTreeMap, net::Ipv6Addr, time::Duration};
 
@@ -8,57 +8,58 @@ use carrack_base::keys::sealed_text::SealedText;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
-/// How long one login may wait for Kubernetes, if nothing else is set.
+/// Default time that a login may wait for Kubernetes.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest that can be set: its client has gone then.
+/// Maximum configurable timeout. By then the client has given up on the login.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// The settings, as they are stored: in JSON, by Consul's names.
+/// The settings of a `kubernetes` auth method, stored as JSON with Consul's field names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    /// The API server: a host, host:port or URL. `None`: that of the pod in which the server runs.
+    /// The API server, as a host, host:port or URL. If `None`, the in-cluster address of this server's pod is used.
     #[serde(rename = "Host", skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// Its CA, as it was given. `None`: the system's roots; without `host`, the pod's.
+    /// The API server's CA, exactly as it was provided. If `None`, the system trust store is used, or the pod's CA if
+    /// `host` is also unset.
     #[serde(rename = "CACert", skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
-    /// The reviewer's token. `None`: that of a file; without `host`, the pod's.
+    /// The reviewer token. If `None`, the token comes from `token_file`, or from the pod if `host` is also unset.
     #[serde(rename = "ServiceAccountJWT", skip_serializing_if = "Option::is_none")]
     pub token: Option<SealedText>,
-    /// A file of each server with the reviewer's token.
+    /// The path of a file on each server that contains the reviewer token.
     #[serde(rename = "ServiceAccountJWTFile", skip_serializing_if = "Option::is_none")]
     pub token_file: Option<String>,
-    /// For whom a login's token must have been signed; empty: for the API server.
+    /// The accepted audiences of a login token. If empty, the token must be valid for the API server itself.
     #[serde(rename = "BoundAudiences", skip_serializing_if = "Vec::is_empty")]
     pub audiences: Vec<String>,
-    /// Whether an annotation of the account may say which service it is.
+    /// Whether an annotation on the service account may set the service name.
     #[serde(rename = "AllowServiceNameAnnotation", skip_serializing_if = "std::ops::Not::not")]
     pub allows_annotation: bool,
-    /// Whether each of Kubernetes' namespaces has one here, which its logins lie in.
+    /// Whether each Kubernetes namespace maps to a carrack namespace, in which its logins create their tokens.
     #[serde(rename = "MapNamespaces", skip_serializing_if = "std::ops::Not::not")]
     pub maps_namespaces: bool,
-    /// What the names of these begin with.
+    /// The prefix of the mapped namespace names.
     #[serde(rename = "ConsulNamespacePrefix", skip_serializing_if = "String::is_empty")]
     pub namespace_prefix: String,
-    /// Those that have another name here than by the prefix.
+    /// Explicit mappings from Kubernetes namespaces to carrack namespaces. They override the prefix.
     #[serde(rename = "ConsulNamespaceOverrides", skip_serializing_if = "BTreeMap::is_empty")]
     pub namespace_overrides: BTreeMap<String, String>,
-    /// In which namespaces of the cluster pods find the server CA.
+    /// The Kubernetes namespaces in which the server CA is published for pods.
     #[serde(rename = "PublishServerCATo", skip_serializing_if = "Vec::is_empty")]
     pub server_ca_namespaces: Vec<String>,
-    /// How long one login may wait for Kubernetes, in seconds.
+    /// The time that a login may wait for Kubernetes, in seconds.
     #[serde(rename = "Timeout", skip_serializing_if = "Option::is_none")]
     pub timeout_seconds: Option<u64>,
 }
 
 impl Settings {
-    /// Reads what is stored.
+    /// Parses stored settings.
     pub fn stored(config: &str) -> Result<Self, String> {
         serde_json::from_str(config).map_err(|error| format!("the stored settings cannot be read: {error}"))
     }
 
-    /// The namespace here for one of Kubernetes'.
+    /// Returns the carrack namespace that a Kubernetes namespace maps to.
     pub fn namespace(&self, theirs: &str) -> String {
         if !self.maps_namespaces {
             return DEFAULT_NAMESPACE.into();
@@ -71,13 +72,13 @@ impl Settings {
         }
     }
 
-    /// How long one login may wait for Kubernetes.
+    /// Returns the time that a login may wait for Kubernetes.
     pub fn timeout(&self) -> Duration {
         self.timeout_seconds.map_or(TIMEOUT, Duration::from_secs)
     }
 }
 
-/// The URL before every path of an API server that is named by host, host:port or URL.
+/// Returns the base URL of an API server that is given as a host, host:port or URL.
 pub fn base_url(host: &str) -> Result<String, String> {
     let text = host.trim();
     let text = match text {
@@ -85,10 +86,10 @@ pub fn base_url(host: &str) -> Result<String, String> {
         _ if text.parse::<Ipv6Addr>().is_ok() => format!("https://[{text}]"),
         _ => format!("https://{text}"),
     };
-    let url = Url::parse(&text).map_err(|error| format!("it is no host, host:port or URL: {error}"))?;
+    let url = Url::parse(&text).map_err(|error| format!("it is not a valid host, host:port or URL: {error}"))?;
     let has_more = !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some();
     if url.host_str().is_none() || has_more {
-        return Err("it must be a host, host:port or URL such as https://10.0.0.1:6443, and nothing more".into());
+        return Err("it must be a host, host:port or URL such as https://10.0.0.1:6443, without credentials, query or fragment".into());
     }
     Ok(text.trim_end_matches('/').into())
 }

@@ -1,4 +1,5 @@
-//! The provider itself: AWS makes or has the CA, and signs by its templates, which take subject and names from the request.
+//! The AWS Private CA provider. It creates or adopts a CA in AWS and signs with AWS templates, which copy the subject
+//! and the alternative names from the CSR.
 
 use std::{
     collections::BTreeMap,
@@ -29,18 +30,17 @@ use crate::provider::{
     external::OutsidePorts,
 };
 
-/// A certificate must not end after its CA, whose end AWS counts by its own clock.
+/// Margin before the CA's expiry. A certificate must not outlive its CA, and AWS checks that against its own clock.
 const BEFORE_THE_END: Duration = Duration::from_secs(60);
 
 /// The longest issuer lifetime in short-lived certificate mode: AWS allows seven days, and backdates a certificate by one hour.
 const SHORT_LIVED_TTL_MAX: Duration = Duration::from_hours(7 * 24 - 1);
 
-/// See the module.
 pub(super) struct AwsProvider {
     id: String,
     settings: AwsSettings,
     client: OnceCell<PrivateCa>,
-    /// The CAs of roots.
+    /// Cached CA ARNs, by root ID.
     arns: Mutex<BTreeMap<KeyId, String>>,
 }
 
@@ -88,12 +88,13 @@ impl AwsProvider {
 
     fn first(&self, text: &str) -> Result<SignedCertificate, ProviderError> {
         let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
-        let der = found.ok_or_else(|| self.refused("AWS answers without a certificate".into()))?;
+        let der = found.ok_or_else(|| self.refused("the response from AWS does not contain a certificate".into()))?;
         let facts = CertificateFacts::read(der.as_bytes()).map_err(certificate_error)?;
         Ok(SignedCertificate { der, facts })
     }
 
-    /// The CA that holds the next root: the one that is configured, unless the bundle has it, or one that is made.
+    /// Returns the ARN of the CA for the next root. That is the configured CA, unless it is already in the trust
+    /// bundle. Otherwise, creates a CA if `makes` is set, and returns `None` if it is not.
     async fn next(&self, request: &RootRequest, makes: bool) -> Result<Option<String>, ProviderError> {
         if let Some(arn) = &self.settings.existing_arn {
             let found = self.first(&self.certificate(arn).await?.pem)?;
@@ -110,7 +111,8 @@ impl AwsProvider {
         made.map(Some).map_err(|error| self.failed(&error))
     }
 
-    /// AWS Private CA has no dry run, and IAM policies may depend on the ARN and tags of a CA that does not exist yet.
+    /// Lists the permissions that cannot be checked in advance. AWS Private CA has no dry run, and IAM policies may
+    /// depend on the ARN and tags of a CA that does not exist yet.
     fn unchecked_permissions(&self, creates: bool) -> String {
         let mut actions = vec!["IssueCertificate", "GetCertificate"];
         if creates {
@@ -137,12 +139,12 @@ impl AwsProvider {
             KeyKind::Rsa3072 => Ok(KeyAlgorithm::Rsa3072),
             KeyKind::Rsa4096 => Ok(KeyAlgorithm::Rsa4096),
             KeyKind::Ed25519 => {
-                Err(self.refused("AWS has no keys of the kind ed25519: set another PrivateKeyType".into()))
+                Err(self.refused("AWS Private CA does not support ed25519 keys; set another PrivateKeyType".into()))
             }
         }
     }
 
-    /// The CA of a root.
+    /// Returns the ARN of a root's CA.
     async fn arn(&self, root: &Root) -> Result<String, ProviderError> {
         if let Some(known) = self.arns.lock().unwrap_or_else(PoisonError::into_inner).get(&root.made.id) {
             return Ok(known.clone());
@@ -157,7 +159,7 @@ impl AwsProvider {
             let name = carrack_authority::x509::common_name(&facts.subject).unwrap_or_default();
             found = self.client().await?.of_common_name(&name).await.map_err(|error| self.failed(&error))?;
         }
-        let arn = found.ok_or_else(|| self.refused(format!("AWS has no CA for root {} any more", root.made.id)))?;
+        let arn = found.ok_or_else(|| self.refused(format!("the CA of root {} no longer exists in AWS", root.made.id)))?;
         self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.made.id, arn.clone());
         Ok(arn)
     }
@@ -174,10 +176,11 @@ impl AwsProvider {
             bundle: &bundle,
             without_cross_signing: true,
         };
-        // AWS signs no self-signed twin of a CA that another one has signed, and verifiers want a self-signed anchor.
+        // Verifiers need a self-signed trust anchor, and AWS cannot issue a self-signed certificate for a subordinate
+        // CA.
         if !own.facts.is_self_issued() {
             return Err(self.refused(
-                "the CA in AWS is signed by another one: name a root CA in ExistingARN, or leave it out".into(),
+                "the CA in AWS is signed by another CA; set ExistingARN to a root CA, or omit ExistingARN".into(),
             ));
         }
         let checked = check_supplied(&certificate.pem, &wanted);
@@ -220,7 +223,7 @@ impl CaProvider for AwsProvider {
 
     fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            let arn = self.next(&request, true).await?.ok_or_else(|| self.refused("AWS has made no CA".into()))?;
+            let arn = self.next(&request, true).await?.ok_or_else(|| self.refused("AWS did not create a CA".into()))?;
             let made = self.adopt(&arn, &request).await?;
             self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(made.id, arn);
             Ok(made)
@@ -240,7 +243,7 @@ impl CaProvider for AwsProvider {
             let checked =
                 check_issuer(der.as_bytes(), wanted.csr.public_key(), &root, wanted.csr.trust_domain(), wanted.now);
             let facts = checked
-                .map_err(|error| self.refused(format!("the issuer that AWS has signed cannot be used: {error}")))?;
+                .map_err(|error| self.refused(format!("the issuer certificate that AWS signed cannot be used: {error}")))?;
             Ok(SignedCertificate { der, facts })
         }
         .boxed()
@@ -259,13 +262,13 @@ impl CaProvider for AwsProvider {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
             let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
             let request = wanted.request.ok_or_else(|| {
-                self.refused("AWS cross-signs only a root whose provider can request it: `carrack ca rollback`, then rotate with `--without-cross-signing`".into())
+                self.refused("AWS can cross-sign only a root whose provider can create a CSR; run `carrack ca rollback`, then rotate with `--without-cross-signing`".into())
             })?;
             let begins = old_root.not_before.max(new_root.not_before);
             let ends = old_root.not_after.minus(BEFORE_THE_END).min(new_root.not_after);
             let certificate = self.sign(root, &request, PathLength::One, (Some(begins), ends)).await?;
             let checked = check_bridge(certificate.as_bytes(), &old_root, &new_root);
-            let facts = checked.map_err(|error| self.refused(format!("the bridge that AWS has signed cannot be used: {error}")))?;
+            let facts = checked.map_err(|error| self.refused(format!("the cross-signed certificate from AWS cannot be used: {error}")))?;
             Ok(Bridge {
                 certificate,
                 signed_by: root.made.id,
@@ -288,7 +291,7 @@ impl CaProvider for AwsProvider {
                     let access = self.client().await?.check_access(&request.name, request.trust_domain.as_str()).await;
                     access.map_err(|error| self.failed(&error))?;
                     Ok(format!(
-                        "a new root with a key of the kind {} in AWS Private CA (AWS bills each CA monthly; {})",
+                        "a new root with an {} key in AWS Private CA (AWS bills each CA monthly; {})",
                         request.key_kind,
                         self.unchecked_permissions(true)
                     ))

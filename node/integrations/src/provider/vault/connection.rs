@@ -1,5 +1,5 @@
-//! Requests to a Vault or OpenBao server. The files that the settings name are read again for each connection, so that whoever renews them
-//! tells nobody.
+//! Sends requests to a Vault or OpenBao server. The configured TLS files are read again for each request, so renewing
+//! them needs no reload.
 
 use std::{
     collections::BTreeMap,
@@ -30,61 +30,62 @@ use super::{
 };
 use crate::auth::endpoint::{body_of, failed};
 
-/// How long one request may take: a server that is sealed or far away is not waited for.
+/// Timeout of one request, so that a sealed or unreachable Vault does not block the caller.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
-/// The longest answer: the list of a mount's issuers.
+/// Size limit of a response. The largest response is the list of a mount's issuers.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// How much of its own words is repeated.
+/// Maximum number of characters that are quoted from Vault's error message.
 const SHOWN_CHARACTERS: usize = 300;
-/// How many files of `CAPath` are read.
+/// Maximum number of files in `CAPath`.
 const CA_FILES_MAX: usize = 256;
-/// The pauses before the retries of a 412, which a replica returns until it has caught up with a recent write.
+/// Delays between retries after HTTP 412. A Vault replica returns that status until it has caught up with a recent
+/// write.
 const STALE_RETRY_PAUSES_MS: [u64; 5] = [100, 200, 400, 800, 1600];
-/// The number of servers with a cached client: the configured one, and the targets of its redirects.
+/// Maximum number of cached clients: one for the configured server, and one for each redirect target.
 const CLIENTS_MAX: usize = 4;
 
-/// What cannot be had from a Vault, in words for an operator.
+/// A failed Vault request, with a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Trouble {
-    /// It gives no answer that can be used.
+    /// Vault is unreachable or returned an unusable response.
     #[error("{0}")]
     Away(String),
-    /// It does not know who asks: no policy helps.
+    /// Authentication failed, so changing the policy does not help.
     #[error(
-        "it refuses the credentials ({what}: {why}): they are wrong, were revoked, or have ended; give others with `carrack ca config`"
+        "Vault rejected the credentials ({what}: {why}): they are wrong, revoked or expired; set new ones with `carrack ca config`"
     )]
     Unknown {
-        /// What was asked for.
+        /// The method and path of the request.
         what: String,
-        /// What it said.
+        /// Vault's error message.
         why: String,
     },
-    /// It refuses the token that, for what it says, is one.
-    #[error("it does not allow {what}: {why}")]
+    /// Vault denied the request, but did not report the token as invalid.
+    #[error("Vault does not allow {what}: {why}")]
     Forbidden {
-        /// What was asked for.
+        /// The method and path of the request.
         what: String,
-        /// What it said.
+        /// Vault's error message.
         why: String,
-        /// Whether the request fails unless the token may create the mount.
+        /// Whether the token needs permission to create the mount for this request to succeed.
         needs_mount: bool,
     },
-    /// It refuses what was asked.
-    #[error("it refuses {what}: {why}")]
+    /// Vault rejected the request for another reason.
+    #[error("Vault rejected {what}: {why}")]
     Refused {
-        /// What was asked for.
+        /// The method and path of the request.
         what: String,
-        /// What it said.
+        /// Vault's error message.
         why: String,
         /// Whether the response is a 404 without an error message, which is how Vault returns an empty list.
         is_empty_list: bool,
     },
 }
 
-/// What is asked.
+/// A request to the Vault API.
 pub(super) struct Asked<'a> {
     pub(super) method: Method,
-    /// Below `/v1/`, with an optional query.
+    /// The path relative to `/v1/`, with an optional query string.
     pub(super) path: &'a str,
     pub(super) namespace: &'a str,
     pub(super) token: Option<&'a str>,
@@ -92,18 +93,19 @@ pub(super) struct Asked<'a> {
 }
 
 impl Asked<'_> {
-    /// Whether credentials are shown for a token.
+    /// Returns whether this request exchanges credentials for a token.
     fn is_login(&self) -> bool {
         self.token.is_none() && self.path.starts_with("auth/")
     }
 
-    /// Whether a 403 response means that the mount must be created. The certificates of an existing mount are public.
+    /// Returns whether a 403 response means that the mount must be created. Reading the certificates of an existing
+    /// mount needs no permission.
     fn needs_mount(&self) -> bool {
         self.path.starts_with("sys/mounts/") || (self.method == Method::GET && self.path.ends_with("/json"))
     }
 }
 
-/// The connections to one server.
+/// An HTTP client for one Vault server.
 pub(super) struct Connection {
     settings: Arc<VaultSettings>,
     /// The clients by host and port, with the TLS files that they were built from.
@@ -115,7 +117,7 @@ impl Connection {
         Self { settings, clients: Mutex::default() }
     }
 
-    /// The answer's JSON; null where it has none.
+    /// Sends a request and returns the JSON body of the response, or null if it has no content.
     pub(super) async fn ask(&self, asked: &Asked<'_>) -> Result<Value, Trouble> {
         let mut answer = self.send_following_redirect(asked).await?;
         for pause in STALE_RETRY_PAUSES_MS {
@@ -140,25 +142,26 @@ impl Connection {
         match status {
             204 => Ok(Value::Null),
             200..=299 => {
-                read.map_err(|_| Trouble::Away("it answers with something that is no JSON: is it a Vault?".into()))
+                read.map_err(|_| Trouble::Away("the response is not valid JSON; check that Address points to a Vault server".into()))
             }
             403 if asked.is_login() || why().contains("invalid token") => {
                 Err(Trouble::Unknown { what: what(), why: why() })
             }
             403 => Err(Trouble::Forbidden { what: what(), why: why(), needs_mount: asked.needs_mount() }),
-            412 => Err(Trouble::Away(format!("its replica has not caught up with the active server ({})", why()))),
-            429 => Err(Trouble::Away("it limits the rate of requests: they are tried again".into())),
-            503 => Err(Trouble::Away(format!("it is sealed or not ready ({}): an operator of it unseals it", why()))),
+            412 => Err(Trouble::Away(format!("the Vault replica has not caught up with the active server ({})", why()))),
+            429 => Err(Trouble::Away("Vault is rate limiting requests; carrack will retry".into())),
+            503 => Err(Trouble::Away(format!("Vault is sealed or not ready ({}); ask a Vault operator to unseal it", why()))),
             _ => {
                 Err(Trouble::Refused { what: what(), why: why(), is_empty_list: status == 404 && message().is_none() })
             }
         }
     }
 
-    /// A standby redirects clients to the active server, unless it forwards their requests.
+    /// Sends a request and follows one redirect. A Vault standby redirects clients to the active server, unless it
+    /// forwards their requests.
     async fn send_following_redirect(&self, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
         let url = Url::parse(&self.settings.address).and_then(|address| address.join(&format!("/v1/{}", asked.path)));
-        let url = url.map_err(|error| Trouble::Away(format!("its Address cannot be used: {error}")))?;
+        let url = url.map_err(|error| Trouble::Away(format!("the configured Address cannot be used: {error}")))?;
         let answer = self.send_to(url.clone(), asked).await?;
         if !matches!(answer.status().as_u16(), 307 | 308) {
             return Ok(answer);
@@ -168,7 +171,7 @@ impl Connection {
         let target = location.filter(|to| to.scheme() == "https" || (is_local_http(&url) && is_local_http(to)));
         let target = target.ok_or_else(|| {
             Trouble::Away(
-                "it redirects to an address without HTTPS, which would expose the token; check its api_addr".into(),
+                "Vault redirected to an address without HTTPS, which would expose the token; check Vault's api_addr".into(),
             )
         })?;
         self.send_to(target, asked).await
@@ -179,8 +182,9 @@ impl Connection {
         // The proxy depends on the real destination, not on `TLSServerName`.
         let proxy = proxy_for(&url);
         let (key, host) = (url.origin().ascii_serialization(), url.host_str().unwrap_or_default().to_owned());
-        // reqwest takes the SNI and the name to verify from the URL, so the name goes there and a resolver leads to the real host. That
-        // fails for an IP address and through a proxy. With `CAFile`, carrack's own verifier checks the name in those cases.
+        // reqwest takes the SNI and the name to verify from the URL. So `TLSServerName` goes into the URL, and a custom
+        // resolver maps it to the real host. That does not work for an IP address or through a proxy. With `CAFile`,
+        // carrack's own verifier checks the name in those cases.
         let server_name = self.settings.tls_server_name.as_deref().filter(|name| {
             let is_resolved_here = proxy.is_none() && name.parse::<IpAddr>().is_err();
             url.scheme() == "https" && (is_resolved_here || files.authorities.is_none())
@@ -204,7 +208,7 @@ impl Connection {
         send(&client, url, asked).await
     }
 
-    /// `real_host`: where to connect directly, if the URL contains `TLSServerName` instead.
+    /// Builds an HTTP client. `real_host` is the host to connect to if the URL contains `TLSServerName` instead.
     fn connect(
         &self,
         files: &Files,
@@ -248,7 +252,7 @@ async fn send(client: &reqwest::Client, url: Url, asked: &Asked<'_>) -> Result<r
         request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
     }
     request.send().await.map_err(|error| {
-        Trouble::Away(tls::explain(&error).unwrap_or_else(|| format!("it does not answer: {}", failed(error))))
+        Trouble::Away(tls::explain(&error).unwrap_or_else(|| format!("cannot reach Vault: {}", failed(error))))
     })
 }
 
@@ -259,7 +263,7 @@ async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, Trouble> {
     let mut entries = tokio::fs::read_dir(directory).await.map_err(failed)?;
     let mut paths = Vec::new();
     while let Some(entry) = entries.next_entry().await.map_err(failed)? {
-        // Names with a dot first are a mounted volume's own.
+        // Skip dotfiles, which mounted volumes use for their own bookkeeping.
         let is_hidden = entry.file_name().to_string_lossy().starts_with('.');
         if !is_hidden && tokio::fs::metadata(entry.path()).await.is_ok_and(|found| found.is_file()) {
             paths.push(entry.path());
@@ -272,13 +276,13 @@ async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, Trouble> {
     Ok(paths)
 }
 
-/// The text of a file that the settings name.
+/// Reads a file that the settings refer to.
 pub(super) async fn read(path: &Path) -> Result<Zeroizing<String>, Trouble> {
     let text = read_text(path, PEM_BYTES_MAX).await;
     text.map_err(|error| Trouble::Away(format!("{} cannot be read on this server: {error}", path.display())))
 }
 
-/// Leads every name to one host.
+/// A DNS resolver that resolves every name to one fixed host.
 struct AddressOf(String);
 
 impl Resolve for AddressOf {

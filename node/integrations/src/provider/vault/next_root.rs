@@ -1,5 +1,6 @@
-//! Selects the next root of a mount: the default issuer if an operator has put a new one there, and otherwise a generated key.
-//! An issuer is new only if its `notBefore` is later than that of every root that carrack is known to have used in the mount.
+//! Selects the next root in a Vault mount. If an operator has installed a new default issuer, carrack adopts it.
+//! Otherwise, carrack generates a key. An issuer counts as new only if its `notBefore` is later than that of every root
+//! that carrack is known to have used in the mount.
 
 use std::time::Duration;
 
@@ -19,37 +20,39 @@ use crate::provider::{Adoption, ProviderError, RootRequest, certificate_error};
 
 /// Vault's default `not_before_duration`.
 const BACKDATING_MAX: Duration = Duration::from_secs(30);
-/// Vault treats zero as its default.
+/// Minimum `not_before_duration`, because Vault replaces zero with its default.
 const BACKDATING_MIN: Duration = Duration::from_secs(1);
 /// The number of issuers that are fetched concurrently.
 const CONCURRENT_READS: usize = 8;
-/// The number of issuer names that one rotation tries. Rotation IDs, and so names, repeat after a backup is restored.
+/// Maximum number of issuer names that one rotation tries. Names derive from rotation IDs, which repeat after a backup
+/// is restored.
 const NAMES_MAX: usize = 8;
 
 /// The source of the next root.
 pub(super) enum NextRoot {
-    /// An issuer that is in the mount.
+    /// An issuer that already exists in the mount.
     Existing(Box<Found>),
     /// A new key with this issuer name. Its certificate must not be valid before `after`.
     Generate { name: String, after: Timestamp },
 }
 
-/// What carrack knows about its earlier use of a mount.
+/// A summary of carrack's earlier use of a mount.
 struct MountUse {
-    /// The latest `notBefore` of the roots that it has used there.
+    /// The latest `notBefore` of the roots that carrack has used in the mount.
     newest: Option<Timestamp>,
     has_active_root: bool,
     has_generated_root: bool,
 }
 
-/// The `not_before_duration` for a certificate that must not be valid before `earliest`.
+/// Returns the `not_before_duration` for a certificate that must not be valid before `earliest`.
 pub(super) fn backdating(earliest: Timestamp, now: Timestamp) -> String {
     let duration = now.since(earliest).saturating_sub(BACKDATING_MIN).clamp(BACKDATING_MIN, BACKDATING_MAX);
     format!("{}s", duration.as_secs())
 }
 
 impl VaultProvider {
-    /// Plans and rotations both call this, so a plan predicts the rotation. It changes nothing in Vault.
+    /// Selects the next root without changing anything in Vault. Dry runs and real rotations both call this, so a dry
+    /// run predicts the rotation.
     pub(super) async fn select_next_root(&self, request: &RootRequest) -> Result<NextRoot, ProviderError> {
         let (history, place) = (&request.history, self.settings.place());
         let bundle = request.bundle_facts().map_err(certificate_error)?;
@@ -70,7 +73,7 @@ impl VaultProvider {
         let next = match default {
             Some(found) if is_new(&found) => match self.check_adoptable(&found, request).await {
                 Ok(()) => NextRoot::Existing(Box::new(found)),
-                // The task that watches the provider reports the unusable issuer.
+                // The provider health task reports the unusable issuer.
                 Err(_) if history.adoption == Adoption::Optional => own,
                 Err(error) => return Err(error),
             },
@@ -105,7 +108,7 @@ impl VaultProvider {
         Ok(next)
     }
 
-    /// The issuer that this rotation generated before it was interrupted, or else an unused name for one.
+    /// Returns the issuer that this rotation generated before it was interrupted, or else an unused name for a new one.
     async fn own_issuer(
         &self,
         request: &RootRequest,
@@ -137,14 +140,14 @@ impl VaultProvider {
             return Ok(MountUse { newest: Some(active.not_before), has_active_root: true, has_generated_root: false });
         }
         let mut usage = MountUse { newest: None, has_active_root: false, has_generated_root: false };
-        // A mount without a default issuer offers nothing to adopt.
+        // A mount without a default issuer has no CA to adopt.
         if self.fetch_issuer("default").await?.is_none() {
             return Ok(usage);
         }
         let issuers = match self.issuers().await {
             Ok(issuers) => issuers,
             Err(trouble) => {
-                // This error lists all missing permissions at once.
+                // Prefer the permission check's error, which lists all missing permissions together.
                 self.try_permissions(false, false).await?;
                 return Err(self.failed(&trouble));
             }
@@ -175,17 +178,17 @@ impl VaultProvider {
         if !self.has_key(found).await? {
             let (subject, place) = (name_text(&found.facts.subject), self.settings.place());
             return Err(self.refused(format!(
-                "the default issuer `{subject}` at {place} is a certificate without its key, and can sign nothing: import the key too, or \
-                 make another issuer the default"
+                "the default issuer `{subject}` at {place} is a certificate without its key, so it cannot sign; import the key, or make another issuer the default"
             )));
         }
         self.check_root(found, request).map(drop)
     }
 
-    /// Refuses a mount whose certificates end before a root may.
+    /// Fails if the mount's maximum TTL is too short for a root.
     pub(super) async fn check_mount(&self, request: &RootRequest) -> Result<(), ProviderError> {
         let path = format!("sys/internal/ui/mounts/{}", self.settings.root_path);
-        // Where there is no mount yet, or the token may not look at it, the root itself shows it.
+        // If the mount does not exist yet or the token cannot read it, validating the generated root catches a short
+        // TTL.
         let Ok(mount) = self.ask(Method::GET, &path, None).await else { return Ok(()) };
         let longest = mount["data"]["config"]["max_lease_ttl"].as_u64().filter(|seconds| *seconds > 0);
         let (leaf_ttl, intermediate_ttl) = request.lives_below;
@@ -195,14 +198,14 @@ impl VaultProvider {
         }
         let (place, hours) = (self.settings.place(), longest.unwrap_or_default() / 3600);
         Err(self.refused(format!(
-            "certificates of the mount at {place} live for {hours} h at most, too short for a root above issuers and leaves: \
-             `vault secrets tune -max-lease-ttl={}h {}` comes first",
+            "the mount at {place} limits certificates to {hours} h, which is too short for a root that must outlive issuers and leaves; first run `vault secrets tune -max-lease-ttl={}h {}`",
             request.ttl.as_secs() / 3600,
             self.settings.root_path
         )))
     }
 
-    /// Generates a root that does not appear older than `after`. Otherwise the previous root would count as the newer one.
+    /// Generates a root whose `notBefore` is not earlier than `after`. Otherwise the previous root would count as the
+    /// newer one.
     pub(super) async fn generate(
         &self,
         request: &RootRequest,
@@ -221,7 +224,7 @@ impl VaultProvider {
             KeyKind::Rsa4096 => ("rsa", 4096),
         };
         let ttl = format!("{}s", request.ttl.as_secs());
-        // Each root has a subject of its own: verifiers look for issuers by name.
+        // Give each root a unique subject, because verifiers look up issuers by name.
         let mut short = KeyId([0; 20]);
         self.entropy.fill(&mut short.0);
         let body = json!({
@@ -247,6 +250,6 @@ impl VaultProvider {
             made => drop(made.map_err(|trouble| self.failed(&trouble))?),
         }
         let made = self.issuer(name).await?;
-        made.ok_or_else(|| self.refused("it has made a root, and does not show it".into()))
+        made.ok_or_else(|| self.refused("Vault generated a root, but cannot find it by its issuer name".into()))
     }
 }

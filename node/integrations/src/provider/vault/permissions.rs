@@ -1,25 +1,25 @@
-//! What a token needs in Vault: the least policy, and which part of it is missing.
+//! The least-privilege Vault policy for carrack's token, and a check for the permissions that the token lacks.
 
 use serde_json::Value;
 
-/// The rights over one PKI mount.
+/// The permissions that carrack needs on one PKI mount.
 pub(super) struct Needs<'a> {
     pub(super) mount: &'a str,
-    /// Whether a root is generated there: a root that exists is taken without this right.
+    /// Whether carrack must generate a root. Adopting an existing root does not need that permission.
     pub(super) makes_root: bool,
-    /// Whether the mount is made first.
+    /// Whether carrack must create the mount first.
     pub(super) makes_mount: bool,
 }
 
 impl Needs<'_> {
-    /// Each path, with one capability that it needs and what that is for.
+    /// Returns each path with its required capability and its purpose.
     fn all(&self) -> Vec<(String, &'static str, &'static str)> {
         let mount = self.mount;
         let mut all = vec![
-            (format!("{mount}/issuers"), "list", "finds a root of the bundle"),
+            (format!("{mount}/issuers"), "list", "finds the roots of the trust bundle"),
             (format!("{mount}/issuer/+/json"), "read", "reads the root's certificate"),
             (format!("{mount}/issuer/+/sign-intermediate"), "update", "signs the servers' issuers"),
-            (format!("{mount}/issuer/+/sign-self-issued"), "update", "signs the bridge to the next root"),
+            (format!("{mount}/issuer/+/sign-self-issued"), "update", "cross-signs the next root"),
         ];
         if self.makes_root {
             all.push((format!("{mount}/root/generate/internal"), "update", "generates a root"));
@@ -30,12 +30,12 @@ impl Needs<'_> {
         all
     }
 
-    /// The paths to ask for: a wildcard is part of a policy, and no path.
+    /// Returns the paths to query capabilities for. Wildcards are replaced, because they are only valid in policies.
     pub(super) fn paths(&self) -> Vec<String> {
         self.all().into_iter().map(|(path, ..)| path.replace('+', "default")).collect()
     }
 
-    /// What the answer of `sys/capabilities-self` lacks.
+    /// Returns the required permissions that are missing from a `sys/capabilities-self` response.
     pub(super) fn missing(&self, answer: &Value) -> Vec<String> {
         let lacks = |(path, capability, _): &(String, &str, &str)| {
             let granted = answer[path.replace('+', "default")].as_array();
@@ -45,7 +45,7 @@ impl Needs<'_> {
         missing.map(|(path, capability, what)| format!("{capability} {path} (which {what})")).collect()
     }
 
-    /// The policy that allows all of it.
+    /// Returns a Vault policy that grants all required permissions.
     pub(super) fn policy(&self) -> String {
         let rule = |path: &str, capability: &str| format!("path \"{path}\" {{ capabilities = [\"{capability}\"] }}");
         let all = self.all();

@@ -1,4 +1,5 @@
-//! The token with which Vault is asked. One that can be renewed is; where an auth method gives them, the next one is taken before it ends.
+//! Manages the Vault token. A renewable token is renewed. With an auth method, the session logs in again before the
+//! token expires.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,17 +16,17 @@ use super::{
 };
 use crate::provider::secret::Secret;
 
-/// A token that is renewed, and comes back with less than this, is near the end that its maker has set.
+/// If a renewal grants less than this TTL, the token is about to reach its max TTL.
 const WORTH_RENEWING: Duration = Duration::from_secs(60);
-/// The longest life that is counted.
+/// Upper bound for the TTLs that Vault reports.
 const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// How long before its final expiry a token is reported, at most.
+/// Maximum warning period before a token's final expiry.
 const EXPIRY_NOTICE: Duration = Duration::from_secs(7 * 86_400);
 /// Vault rounds lease durations to whole seconds.
 const LEASE_ROUNDING: Duration = Duration::from_secs(2);
 
-/// The access of one server to a Vault.
+/// One server's authenticated session with Vault.
 pub(super) struct Session {
     settings: Arc<VaultSettings>,
     connection: Arc<Connection>,
@@ -34,25 +35,26 @@ pub(super) struct Session {
 
 struct Held {
     token: Arc<Secret>,
-    /// When half of its life is over; `None`: it does not end, or others renew it.
+    /// The time at which half of the token's TTL has elapsed. `None` if the token does not expire or is renewed
+    /// externally.
     renew_at: Option<Instant>,
     ends_at: Option<Instant>,
     is_renewable: bool,
-    /// The TTL that a renewal grants while the max TTL does not cap it.
+    /// The TTL that a renewal grants unless the max TTL caps it.
     full_ttl: Duration,
     limit: Option<Limit>,
 }
 
-/// The expiry that no renewal can postpone.
+/// The final expiry of a token, which renewals cannot extend.
 #[derive(Clone, Copy)]
 struct Limit {
     expires_at: Timestamp,
-    /// How long before that time the token is reported.
+    /// The warning period before `expires_at`.
     notice: Duration,
 }
 
 impl Limit {
-    /// A short-lived token is reported only in the second half of its lifetime.
+    /// Limits the warning period of a short-lived token to the second half of its lifetime.
     fn new(expires_at: Timestamp, lifetime: Duration) -> Self {
         Self { expires_at, notice: EXPIRY_NOTICE.min(lifetime / 2) }
     }
@@ -73,7 +75,7 @@ impl Held {
         Self { token, renew_at, ends_at, is_renewable, full_ttl: life, limit: None }
     }
 
-    /// A configured token, from the `data` of `lookup-self`.
+    /// Builds the state of a configured token from the `data` of a `lookup-self` response.
     fn from_lookup(token: Arc<Secret>, data: &Value) -> Self {
         let mut held = Self::new(token, &data["ttl"], data["renewable"] == true);
         let (remaining, period, max_ttl) =
@@ -94,7 +96,8 @@ impl Held {
         held
     }
 
-    /// The token after a renewal. A shortened lease is the only sign of a max TTL that is set on the auth method or the server.
+    /// Returns the token's state after a renewal. A shortened lease is the only sign of a max TTL that is set on the
+    /// auth method or the Vault server.
     fn renewed(&self, auth: &Value) -> Self {
         let renewed = Self::new(self.token.clone(), &auth["lease_duration"], auth["renewable"] == true);
         let lease = renewed.full_ttl;
@@ -115,7 +118,7 @@ impl Session {
         Self { settings, connection, held: Mutex::const_new(None) }
     }
 
-    /// The token to ask with.
+    /// Returns the current token, logging in first if necessary.
     pub(super) async fn token(&self) -> Result<Arc<Secret>, Trouble> {
         if let Login::TokenFile(path) = &self.settings.login {
             let text = read(path.as_ref()).await?;
@@ -131,20 +134,22 @@ impl Session {
         Ok(token)
     }
 
-    /// Forgets a token that is refused; `false`: there is no other way to get one than an operator's.
+    /// Discards a token that Vault rejected. Returns `true` if an auth method can obtain a new token without an
+    /// operator.
     pub(super) async fn forget(&self, refused: &Arc<Secret>) -> bool {
         let mut held = self.held.lock().await;
         held.take_if(|held| Arc::ptr_eq(&held.token, refused));
         matches!(self.settings.login, Login::Method { .. })
     }
 
-    /// Whether the token may look at itself. OpenBao refuses a token that it does not know in the same words as one without a right.
+    /// Returns whether the token can look itself up. OpenBao returns the same error for an unknown token as for a
+    /// missing permission.
     pub(super) async fn knows_itself(&self) -> bool {
         let Ok(token) = self.token().await else { return false };
         self.ask("auth/token/lookup-self", Some(&token), None).await.is_ok()
     }
 
-    /// Renews the token when half of its life is over.
+    /// Renews or replaces the token once half of its TTL has elapsed.
     pub(super) async fn keep(&self) -> Result<(), Trouble> {
         let token = self.token().await?;
         let mut held = self.held.lock().await;
@@ -172,7 +177,8 @@ impl Session {
         Ok(())
     }
 
-    /// Reports a configured `Token` that will soon expire for good. An auth method or a Vault agent replaces its tokens by itself.
+    /// Returns a warning if the configured `Token` is close to its final expiry. Tokens from an auth method or a Vault
+    /// agent are replaced automatically.
     pub(super) async fn expiry_warning(&self) -> Option<String> {
         let Login::Token(_) = self.settings.login else { return None };
         let held = self.held.lock().await;
@@ -188,7 +194,7 @@ impl Session {
 
     async fn log_in(&self) -> Result<Held, Trouble> {
         match &self.settings.login {
-            Login::Unset => Err(Trouble::Away("no Token and no AuthMethod is configured".into())),
+            Login::Unset => Err(Trouble::Away("neither Token nor AuthMethod is configured".into())),
             Login::TokenFile(path) => {
                 let text = read(path.as_ref()).await?;
                 Ok(Held::new(Arc::new(text.trim().to_owned().into()), &Value::Null, false))
@@ -198,7 +204,7 @@ impl Session {
                 let found = self.ask("auth/token/lookup-self", Some(&token), None).await;
                 match found {
                     Ok(found) => Ok(Held::from_lookup(token, &found["data"])),
-                    // A token may not be allowed to look at itself, and work all the same.
+                    // A token can be valid even if it may not look itself up.
                     Err(Trouble::Forbidden { .. }) => Ok(Held::new(token, &Value::Null, false)),
                     Err(trouble) => Err(trouble),
                 }
@@ -214,7 +220,7 @@ impl Session {
                 let answer = self.ask(&login.path, None, Some(&Value::Object(body))).await?;
                 let auth = &answer["auth"];
                 let token = auth["client_token"].as_str().filter(|token| !token.is_empty());
-                let token = token.ok_or_else(|| Trouble::Away("it accepts the login and gives no token".into()))?;
+                let token = token.ok_or_else(|| Trouble::Away("Vault accepted the login but returned no token".into()))?;
                 let token = Arc::new(token.to_owned().into());
                 Ok(Held::new(token, &auth["lease_duration"], auth["renewable"] == true))
             }

@@ -1,4 +1,4 @@
-//! The settings of a root in Vault or OpenBao: Consul's, and `TokenFile` beside them.
+//! The settings of the Vault or OpenBao provider: those of Consul, plus `TokenFile`.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -7,29 +7,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::provider::secret::Secret;
 
-/// Where a pod has its own token.
+/// The path of a pod's service account token.
 const POD_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
-/// Parameters that name a file, and the one that the file holds.
+/// Auth method parameters that name a file, each paired with the login parameter that the file contains.
 const IN_FILES: [(&str, &str); 4] =
     [("token_path", "jwt"), ("path", "jwt"), ("role_id_file_path", "role_id"), ("secret_id_file_path", "secret_id")];
-/// The auth methods of Vault that take a login of a body alone.
+/// Vault auth methods whose login parameters are all in the request body.
 const METHODS: [&str; 4] = ["kubernetes", "approle", "jwt", "cert"];
-/// Those that have the user in the path.
+/// Vault auth methods that take the username in the URL path.
 const METHODS_OF_USERS: [&str; 3] = ["userpass", "ldap", "okta"];
 
-/// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VaultSettings {
     /// `Address`
     pub address: String,
-    /// `Namespace`: of the token, and of the roots unless they have another one.
+    /// `Namespace`: the Vault namespace of the token, and of the roots unless `RootPKINamespace` is set.
     pub namespace: String,
     /// `RootPKINamespace`
     pub root_namespace: Option<String>,
     /// `RootPKIPath`
     pub root_path: String,
-    /// How a server proves itself.
     pub login: Login,
     /// `CAFile`
     pub ca_file: Option<String>,
@@ -43,15 +41,16 @@ pub struct VaultSettings {
     pub tls_server_name: Option<String>,
 }
 
-/// How a server proves itself to Vault.
+/// The way a server authenticates to Vault.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Login {
-    /// Nothing was written.
+    /// No credentials were provided.
     #[default]
     Unset,
     /// `Token`
     Token(Secret),
-    /// `TokenFile`: each server reads it when it needs it; whoever writes it renews the token.
+    /// `TokenFile`: a file that each server reads whenever it needs the token. The process that writes the file must
+    /// renew the token.
     TokenFile(String),
     /// `AuthMethod`
     Method {
@@ -64,18 +63,18 @@ pub enum Login {
     },
 }
 
-/// A login by an auth method.
+/// A login request for a Vault auth method.
 pub(super) struct MethodLogin<'a> {
-    /// Where it is sent to.
+    /// The path of the login endpoint.
     pub(super) path: String,
-    /// Its parameters.
+    /// Parameters with literal values.
     pub(super) given: BTreeMap<&'a str, &'a str>,
-    /// Its parameters that are in files: the path of each.
+    /// Parameters whose values are read from files, with the path of each file.
     pub(super) in_files: BTreeMap<&'a str, &'a str>,
 }
 
 impl VaultSettings {
-    /// The server and the mount.
+    /// Returns the Vault address and the mount path.
     pub fn place(&self) -> String {
         let namespace = self.root_namespace();
         let path =
@@ -83,7 +82,7 @@ impl VaultSettings {
         format!("{} {path}", self.address)
     }
 
-    /// The namespace of the roots.
+    /// Returns the Vault namespace of the roots.
     pub fn root_namespace(&self) -> &str {
         self.root_namespace.as_deref().unwrap_or(&self.namespace)
     }
@@ -106,27 +105,25 @@ impl VaultSettings {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         let url = Url::parse(&self.address).map_err(|error| {
-            format!("Address is no URL ({error}): write the server's, such as https://vault.internal:8200")
+            format!("Address is not a valid URL ({error}); expected the URL of the Vault server, such as https://vault.internal:8200")
         })?;
         let host = url.host_str().map(|host| host.trim_matches(['[', ']']));
         let is_here = host.is_some_and(|host| {
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         });
         if url.scheme() != "https" && !(url.scheme() == "http" && is_here) {
-            return Err("Address must begin with https://: over plain HTTP anybody on the way could take the token, \
-                        except to a Vault agent on the same machine"
+            return Err("Address must begin with https://, because plain HTTP would expose the token on the network; http:// is only allowed for a Vault agent on the same machine"
                 .into());
         }
         if url.path() != "/" || url.query().is_some() || !url.username().is_empty() || url.password().is_some() {
-            return Err("Address must be a host and a port alone, such as https://vault.internal:8200".into());
+            return Err("Address must not contain a path, query or credentials; expected a URL such as https://vault.internal:8200".into());
         }
         check_path("RootPKIPath", &self.root_path)?;
         if self.cert_file.is_some() != self.key_file.is_some() {
-            return Err("CertFile and KeyFile belong together: one of them is missing".into());
+            return Err("CertFile and KeyFile must be set together, but one of them is missing".into());
         }
         match &self.login {
-            Login::Unset => Err("neither Token nor TokenFile nor AuthMethod is given: one of them is needed, also where the Address, a path or the CA changes and one is \
-                 stored".into()),
+            Login::Unset => Err("Token, TokenFile and AuthMethod are all missing; set one of them (stored credentials are not reused when the Address, a path or the CA changes)".into()),
             Login::Token(_) | Login::TokenFile(_) => Ok(()),
             Login::Method { kind, mount, .. } => {
                 check_path("MountPath of AuthMethod", mount)?;
@@ -137,7 +134,7 @@ impl VaultSettings {
                 match known.clone().any(|known| known == kind) {
                     true => self.login.method().map(drop),
                     false => Err(format!(
-                        "AuthMethod has a Type that is not taken here; it is one of {}",
+                        "the Type of AuthMethod is not supported; use one of {}",
                         known.copied().collect::<Vec<_>>().join(", ")
                     )),
                 }
@@ -147,7 +144,7 @@ impl VaultSettings {
 }
 
 impl Login {
-    /// The login by an auth method, if it is one.
+    /// Builds the login request for the auth method. Returns `None` if no auth method is configured.
     pub(super) fn method(&self) -> Result<Option<MethodLogin<'_>>, String> {
         let Self::Method { kind, mount, parameters } = self else { return Ok(None) };
         let mut login =
@@ -182,7 +179,7 @@ impl Login {
     }
 }
 
-/// Paths go into URLs as they are.
+/// Validates a Vault path, which is inserted into URLs without escaping.
 fn check_path(what: &str, path: &str) -> Result<(), String> {
     let is_good = |part: &str| {
         !matches!(part, "" | "." | "..") && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.@".contains(it))
@@ -190,7 +187,7 @@ fn check_path(what: &str, path: &str) -> Result<(), String> {
     if path.len() <= 256 && path.split('/').all(is_good) {
         return Ok(());
     }
-    Err(format!("{what} is no path in Vault: write it as `vault secrets list` shows it, such as connect-root"))
+    Err(format!("{what} is not a valid Vault path; write it as `vault secrets list` shows it, such as connect-root"))
 }
 
 #[cfg(test)]
@@ -239,7 +236,7 @@ mod tests {
         let read = settings(method("approle", &[("role_id", "a")]));
         assert_eq!(read.clone().with_secrets_of(&stored), stored);
         assert_eq!(settings(Login::Unset).with_secrets_of(&stored), stored);
-        // To another server no secret goes that was not written for it.
+        // A stored secret is never sent to a different Vault server.
         let elsewhere = VaultSettings { address: "https://other:8200".into(), ..read };
         assert_eq!(elsewhere.clone().with_secrets_of(&stored), elsewhere);
     }

@@ -20,10 +20,10 @@ use zeroize::Zeroizing;
 
 use crate::auth::endpoint::failed;
 
-/// The contents of the files that the settings name.
+/// The contents of the configured TLS files.
 #[derive(PartialEq, Eq)]
 pub(super) struct Files {
-    /// `None` selects the system trust store.
+    /// The trusted CA certificates in PEM. If `None`, the system trust store is used.
     pub(super) authorities: Option<String>,
     /// The client's certificate chain and its private key.
     pub(super) identity: Option<(Zeroizing<String>, Zeroizing<String>)>,
@@ -37,7 +37,7 @@ pub(super) fn configure(
 ) -> Result<ClientBuilder, String> {
     let invalid_identity = |error: &dyn std::fmt::Display| format!("CertFile and KeyFile: {error}");
     let Some(authorities) = &files.authorities else {
-        // An error means that a provider is installed already.
+        // An error means that a crypto provider is already installed.
         let _ = default_provider().install_default();
         let Some((chain, key)) = &files.identity else { return Ok(builder) };
         let both = Zeroizing::new(format!("{}\n{}", chain.as_str(), key.as_str()));
@@ -65,7 +65,7 @@ pub(super) fn configure(
     Ok(builder.tls_backend_preconfigured(config))
 }
 
-/// Explains a rejected server certificate. rustls prints these errors as variant names.
+/// Explains why a server certificate was rejected, because rustls only prints the variant names of these errors.
 pub(super) fn explain(error: &reqwest::Error) -> Option<String> {
     let Error::InvalidCertificate(error) = find_tls_error(error)? else { return None };
     let reason = match error {
@@ -80,7 +80,7 @@ pub(super) fn explain(error: &reqwest::Error) -> Option<String> {
         }
         _ => "is not trusted (set CAFile to its CA, or to the certificate itself if it is self-signed)",
     };
-    Some(format!("its TLS certificate {reason}"))
+    Some(format!("Vault's TLS certificate {reason}"))
 }
 
 fn decode(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -88,8 +88,8 @@ fn decode(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     Ok(certificates.iter().map(|der| CertificateDer::from(der.as_bytes().to_vec())).collect())
 }
 
-/// Accepts a chain to a configured certificate, or exactly such a certificate, as Vault's own client does. webpki alone rejects a server
-/// certificate with `CA:TRUE`, which `openssl req -x509` sets by default.
+/// A verifier that accepts a chain to a configured certificate, or that exact certificate, as Vault's own client does.
+/// webpki alone rejects a server certificate with `CA:TRUE`, which `openssl req -x509` sets by default.
 #[derive(Debug)]
 struct Verifier {
     trusted: Vec<CertificateDer<'static>>,

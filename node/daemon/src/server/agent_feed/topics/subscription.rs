@@ -1,5 +1,5 @@
-//! What one stream follows, and the bell by which it hears of changes. A bell holds at most the newest of each topic, so a stream that does
-//! not read falls no further behind.
+//! The subscriptions of one agent stream, and the notifier that delivers their changes. The notifier holds only the
+//! latest value of each topic, so the backlog of a slow stream is bounded.
 
 use std::{
     collections::BTreeMap,
@@ -10,32 +10,32 @@ use tokio::sync::Notify;
 
 use super::{Found, Topic, Topics};
 
-/// The most that one stream follows: as many as an agent knows, and some more.
+/// Maximum number of subscriptions per stream. It is slightly higher than an agent's own limit.
 const FOLLOWED_BY_ONE_MAX: usize = 25_000;
-/// The most that all streams of a server follow together: 50 topics of each of 10,000 agents, at some 200 bytes.
+/// Maximum number of subscriptions per server: 50 topics for each of 10,000 agents, at about 200 bytes each.
 const FOLLOWED_MAX: usize = 500_000;
 
-/// Too much would be followed.
+/// A subscription limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TooMuchFollowed {
-    /// By this stream.
-    #[error("an agent follows {FOLLOWED_BY_ONE_MAX} tokens and destinations at most")]
+    /// The limit for one stream.
+    #[error("an agent can subscribe to at most {FOLLOWED_BY_ONE_MAX} tokens and destinations")]
     ByOne,
-    /// By all streams of this server.
+    /// The limit for all streams of this server.
     #[error(
-        "agents follow {FOLLOWED_MAX} tokens and destinations already on this server: it is one of too few, or agents use few of them"
+        "this server has reached its limit of {FOLLOWED_MAX} token and destination subscriptions from agents; either there are too few servers, or the agents are concentrated on a few of them"
     )]
     ByAll,
 }
 
-/// What rings a stream: the newest of each topic that has changed, by its number there.
+/// The pending updates of one stream: the latest value of each changed topic, keyed by subscription number.
 #[derive(Default)]
 pub(super) struct Bell {
     rung: Mutex<BTreeMap<u32, Arc<Found>>>,
     ringing: Notify,
 }
 
-/// What one stream follows, until it is dropped.
+/// The subscriptions of one stream. Dropping this value cancels them.
 pub struct Following {
     topics: Arc<Topics>,
     stream: u64,
@@ -44,7 +44,7 @@ pub struct Following {
 }
 
 impl Topics {
-    /// A stream that follows nothing yet.
+    /// Registers a new stream without subscriptions.
     pub fn enter(self: &Arc<Self>) -> Following {
         let mut board = self.lock();
         board.streams += 1;
@@ -53,7 +53,8 @@ impl Topics {
 }
 
 impl Following {
-    /// Follows something under a number that is not in use; what there is to be told of it now. What has ended is not followed.
+    /// Subscribes to a topic under an unused number, and returns its current value. No subscription is created if that
+    /// value is terminal.
     pub fn follow(&mut self, number: u32, topic: Topic) -> Result<Arc<Found>, TooMuchFollowed> {
         if self.items.len() >= FOLLOWED_BY_ONE_MAX {
             return Err(TooMuchFollowed::ByOne);
@@ -80,34 +81,35 @@ impl Following {
         Ok(found)
     }
 
-    /// Follows it no more.
+    /// Cancels a subscription.
     pub fn leave(&mut self, number: u32) {
         let Some(topic) = self.items.remove(&number) else { return };
         self.topics.lock().leave(&topic, (self.stream, number));
         self.bell.lock().remove(&number);
     }
 
-    /// How much is followed.
+    /// Returns the number of subscriptions.
     pub fn count(&self) -> usize {
         self.items.len()
     }
 
-    /// What is followed under this number.
+    /// Returns the topic of a subscription.
     pub fn topic(&self, number: u32) -> Option<&Topic> {
         self.items.get(&number).map(|topic| &**topic)
     }
 
-    /// What is followed, the highest number first.
+    /// Returns the subscriptions, highest number first.
     pub fn newest_first(&self) -> impl Iterator<Item = (u32, &Topic)> {
         self.items.iter().rev().map(|(number, topic)| (*number, &**topic))
     }
 
-    /// Whether something is followed under this number.
+    /// Returns whether a subscription has this number.
     pub fn is_in_use(&self, number: u32) -> bool {
         self.items.contains_key(&number)
     }
 
-    /// The next that has changed: its number and what it is now. What has ended is followed no more. May be dropped at any time.
+    /// Waits for the next changed topic, and returns its subscription number and new value. A terminal value ends the
+    /// subscription. This method is cancel safe.
     pub async fn changed(&mut self) -> (u32, Arc<Found>) {
         loop {
             let rung = self.bell.lock().pop_first();
@@ -138,7 +140,7 @@ impl Bell {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<Found>>> {
-        // Each change is one map operation: a panic leaves nothing half done.
+        // Poisoning is harmless: each update is one map operation, so a panic leaves no partial state.
         self.rung.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

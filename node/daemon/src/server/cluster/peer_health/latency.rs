@@ -12,15 +12,15 @@ use tokio::time::sleep;
 
 use crate::server::cluster::quorum_check::name;
 
-/// The pause between two measurements.
+/// Interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The result of the last measurement.
+/// A monitor for the round-trip times to the other servers. It holds the result of the last measurement.
 #[derive(Debug, Default)]
 pub struct LatencyMonitor(Mutex<Option<SlowLinks>>);
 
 impl LatencyMonitor {
-    /// The problem that `carrack status` shows while a link is too slow.
+    /// Returns the problem that `carrack status` shows while a link is too slow.
     pub fn problem(&self, state: &State) -> Option<String> {
         let slow = self.lock().clone()?;
         let links = slow.round_trips.iter();
@@ -36,7 +36,7 @@ impl LatencyMonitor {
         ))
     }
 
-    /// Measures until the future is dropped, and logs when the problem appears.
+    /// Measures the latency until the future is dropped, and logs a warning when a link becomes too slow.
     pub(super) async fn run(&self, replica: &Replica) {
         loop {
             sleep(MEASURE_INTERVAL).await;

@@ -13,7 +13,7 @@ use crate::auth::endpoint::{Remote, body_of, failed};
 
 /// The timeout of one request, including its redirects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Enough for the largest key set with a certificate in each key.
+/// Size limit of a response. It fits the largest key set with a certificate in each key.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The location of a key set. The two kinds never share a cache entry, even for the same URL.
@@ -59,7 +59,7 @@ impl KeyEndpoint {
     }
 }
 
-/// Omits credentials and the query, because anonymous clients see this text.
+/// Omits credentials and the query string, because unauthenticated clients see this URL in error messages.
 impl fmt::Display for KeyEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match Url::parse(&self.remote().url) {
@@ -69,7 +69,7 @@ impl fmt::Display for KeyEndpoint {
     }
 }
 
-/// Returns the `jwks_uri` and the `issuer` of a provider.
+/// Fetches the OpenID discovery document, and returns its `jwks_uri` and `issuer`.
 async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String), String> {
     let url = url.trim_end_matches('/');
     let text = get(client, &format!("{url}/.well-known/openid-configuration")).await?;
