@@ -123,7 +123,7 @@ impl Agents {
         let issued = issued.map_err(status)?;
         let state = &self.context.replica.state().state;
         let told = bundle(state, self.context.default_policy)
-            .ok_or_else(|| Status::unavailable("this datacenter is not bootstrapped yet"))?;
+            .ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
         Ok(Response::new(OwnCertificate {
             certificate: issued.certificate.as_bytes().to_vec().into(),
             chain: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),

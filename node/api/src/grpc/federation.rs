@@ -68,7 +68,7 @@ impl Federation {
             let reason = "it was already used by another cluster".into();
             return Err(rejected(&Rejection::FederationTokenRefused { reason }));
         }
-        let own = state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not bootstrapped yet"))?;
+        let own = state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
         Ok(Response::new(WelcomeResponse {
             primary: own.name.to_string(),
             cluster_id: uuid_to_wire(own.cluster),

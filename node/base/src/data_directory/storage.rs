@@ -75,7 +75,7 @@ impl LocalDirectory {
     /// Opens the directory, creating it if needed, and locks it against other processes.
     pub fn open(root: &Path) -> Result<Self, DataDirectoryError> {
         let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(root);
-        made.map_err(|source| io_error("make", root, source))?;
+        made.map_err(|source| io_error("create", root, source))?;
         refuse_exposed(root)?;
         let lock = lock(root)?;
         let files = Directory::open(root).map_err(|source| io_error("open", root, source))?;

@@ -29,7 +29,7 @@ pub struct CompromiseTask {
 
 impl Task for CompromiseTask {
     fn name(&self) -> &'static str {
-        "servers in other hands"
+        "respond to compromised servers"
     }
 
     fn runs(&self) -> Runs {

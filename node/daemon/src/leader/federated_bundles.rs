@@ -58,7 +58,7 @@ pub struct FederatedBundlesTask {
 
 impl Task for FederatedBundlesTask {
     fn name(&self) -> &'static str {
-        "bundles of other trust domains"
+        "fetch federated bundles"
     }
 
     fn runs(&self) -> Runs {

@@ -27,7 +27,7 @@ const ROUND: Duration = Duration::from_secs(15);
 const UNANSWERED_MAX: usize = 2 * ACCOUNTS_AT_ONCE;
 
 /// The name of this task in `status`.
-pub const NAME: &str = "end logins with their accounts";
+pub const NAME: &str = "delete tokens of deleted service accounts";
 
 /// A service account that has logged in through an auth method, with the tokens from those logins.
 struct Seen {

@@ -23,7 +23,7 @@ pub struct SurvivorTask {
 
 impl Task for SurvivorTask {
     fn name(&self) -> &'static str {
-        "lost servers"
+        "remove lost servers"
     }
 
     fn runs(&self) -> Runs {

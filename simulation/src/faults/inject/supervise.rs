@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// What a server says that came with a join token whose time is over.
-const TOKEN_HAS_ENDED: &str = "the join token is refused: it is unknown or has ended";
+const TOKEN_HAS_ENDED: &str = "the join token is refused: it is unknown or has expired";
 /// What an agent takes for a sleep lasts longer.
 const AWAKE_AGAIN_AFTER: Duration = Duration::from_secs(61);
 /// How long a process that ended itself stays away: what a service manager waits.

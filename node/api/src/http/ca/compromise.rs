@@ -195,7 +195,7 @@ impl Server {
         match self {
             Self::Own(_) => {
                 let cluster = state.cluster();
-                let cluster = cluster.ok_or_else(|| HttpError::Unavailable("this datacenter is not bootstrapped yet".into()))?;
+                let cluster = cluster.ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))?;
                 Ok(cluster.datacenter.clone())
             }
             Self::Other(datacenter, _) => Ok(datacenter.clone()),

@@ -225,7 +225,7 @@ async fn describe(call: &Call, expected: Revision, wanted: &Wanted) {
 
 /// Returns the request for the root that the new configuration would need if it causes a rotation.
 fn next_root(call: &Call, state: &State, wanted: &Wanted) -> Result<RootRequest, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     Ok(RootRequest {
         key_kind: wanted.key(state.ca_config().config.key_kind)?.kind(),
         ttl: wanted.config.root_ttl,
@@ -274,7 +274,7 @@ fn import(
     wanted: &Wanted,
     (private_key, root_cert): &(Zeroizing<String>, String),
 ) -> Result<Imported, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     let supplied = SuppliedRoot {
         private_key: private_key.clone(),
         root_cert: root_cert.clone(),

@@ -240,7 +240,7 @@ fn in_words(error: &ProviderError) -> String {
 
 fn next_root(call: &Call, view: &View, what: &str) -> Result<RootRequest, HttpError> {
     let cluster = view.state().cluster();
-    let cluster = cluster.ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
+    let cluster = cluster.ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     Ok(RootRequest::new(view.state(), cluster, call.now(), format!("{what}-{}", view.state().index())))
 }
 

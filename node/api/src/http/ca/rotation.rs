@@ -145,7 +145,7 @@ async fn check_providers(
     allows_self_signed: bool,
 ) -> Result<Option<String>, HttpError> {
     let WantedRoot::Made { provider, key_kind } = &request.wanted else { return Ok(None) };
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not bootstrapped yet".into()))?;
+    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     let name = format!("next-{}", state.index());
     let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, call.now(), name) };
     next.history.allows_self_signed = allows_self_signed;

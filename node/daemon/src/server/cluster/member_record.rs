@@ -43,7 +43,7 @@ pub struct OwnRecordTask {
 
 impl Task for OwnRecordTask {
     fn name(&self) -> &'static str {
-        "own record"
+        "update this server's member record"
     }
 
     fn runs(&self) -> Runs {

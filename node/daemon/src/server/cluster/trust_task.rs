@@ -17,7 +17,7 @@ pub struct TrustTask {
 
 impl Task for TrustTask {
     fn name(&self) -> &'static str {
-        "trust in other servers"
+        "update the trusted servers"
     }
 
     fn runs(&self) -> Runs {

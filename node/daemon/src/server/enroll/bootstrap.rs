@@ -60,7 +60,7 @@ pub struct BeginTask {
 
 impl Task for BeginTask {
     fn name(&self) -> &'static str {
-        "begin the datacenter"
+        "bootstrap the datacenter"
     }
 
     fn runs(&self) -> Runs {

@@ -31,7 +31,7 @@ use super::service::{ActiveIssuer, IssuingDesk};
 use crate::server::reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task};
 
 /// The name of [`OwnIssuerTask`] in logs and in `carrack status`.
-pub const OWN_ISSUER: &str = "own issuer";
+pub const OWN_ISSUER: &str = "renew this server's issuer";
 
 /// The issuers that this process has requested, each with the time at which it arrived.
 ///
@@ -256,7 +256,7 @@ impl OwnIssuerTask {
         if to_ask(&own, |root| rests.contains_key(root)) != Some(root) {
             return Ok(());
         }
-        let cluster = state.cluster().ok_or("the datacenter is not bootstrapped yet")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let key = self.keys.new_issuer_key(state.ca_config().config.key_kind)?;
         let signer = self.keys.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Issuer(&cluster.trust_domain))?;
@@ -300,7 +300,7 @@ impl OwnIssuerTask {
         }
         let key = self.keys.activate_issuer(issuer.id)?;
         let signer = self.keys.signer(&key)?;
-        let cluster = state.cluster().ok_or("the datacenter is not bootstrapped yet")?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
         let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
         let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
         let certificate = issuer.certificate.as_bytes();

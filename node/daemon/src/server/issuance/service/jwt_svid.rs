@@ -79,7 +79,7 @@ impl IssuingDesk {
         if let Some(reason) = clock_problems::issuing_stands(state) {
             return Err(IssueError::Unavailable(reason));
         }
-        let cluster = state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter is not bootstrapped yet".into()))?;
+        let cluster = state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter is not initialized yet".into()))?;
         let token: &Arc<Token> = state
             .acl()
             .token(request.accessor, now)
