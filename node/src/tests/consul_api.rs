@@ -15,21 +15,21 @@ use crate::{
 
 #[test]
 fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
-    let mut here = String::from("| route | an agent answers | `?dc=` | `?filter=` by |\n|---|---|---|---|\n");
+    let mut here = String::from("| route | on an agent | supports `?dc=` | `?filter=` fields |\n|---|---|---|---|\n");
     let is_consuls = |path: &str| path.starts_with("/v1/") && !path.starts_with("/v1/carrack/");
     for route in ROUTES.iter().filter(|route| is_consuls(route.path) && !route.is_vaults) {
         let is_known_to_agents = agent_api::ROUTES.iter().any(|(_, path, _)| *path == route.path);
         let by_agent = match (is_known_to_agents, routes::is_answered_by_servers(route.path)) {
-            (true, _) => "from memory",
-            (false, true) => "by its server",
-            (false, false) => "no",
+            (true, _) => "served from memory",
+            (false, true) => "forwarded to a server",
+            (false, false) => "not available",
         };
         // Another datacenter would refuse it: it is for the server's own machine.
         let other = if route.is_forwardable && route.path != BOOTSTRAP { "yes" } else { "no" };
         let rows: Vec<String> = route.rows.iter().map(|field| code(field)).collect();
         writeln!(here, "| `{} {}` | {by_agent} | {other} | {} |", route.method, route.path, rows.join(", ")).unwrap();
     }
-    let mut missing = String::from("| other paths that begin with | carrack does not offer |\n|---|---|\n");
+    let mut missing = String::from("| path prefix | unsupported feature |\n|---|---|\n");
     for (beginning, what) in NOT_HERE {
         writeln!(missing, "| {} | {} |", code(beginning), prose(what)).unwrap();
     }

@@ -19,12 +19,12 @@ pub(crate) fn code(text: &str) -> String {
 fn the_page_on_commands_says_what_the_command_line_takes() {
     let mut root = Cli::command();
     root.build();
-    let mut flags = String::from("| flag | what it is |\n|---|---|\n");
+    let mut flags = String::from("| flag | description |\n|---|---|\n");
     for argument in root.get_arguments().filter(|argument| argument.is_global_set()) {
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
         writeln!(flags, "| {} | {} |", code(&flag(argument)), prose(&help)).unwrap();
     }
-    let mut commands = String::from("| command | what it does | further flags |\n|---|---|---|\n");
+    let mut commands = String::from("| command | description | other flags |\n|---|---|---|\n");
     add_commands(&mut root, &mut commands);
     expect_tables("reference/commands.md", &[("flags", flags), ("commands", commands)]);
 }
@@ -64,7 +64,7 @@ fn the_page_on_configuration_has_every_setting() {
 }
 
 fn settings(schema: &Schema) -> String {
-    let mut table = String::from("| key | flag | default | what it is |\n|---|---|---|---|\n");
+    let mut table = String::from("| key | flag | default | description |\n|---|---|---|---|\n");
     for key in schema.keys {
         let flag = if key.is_switch() { format!("--{}", key.flag) } else { format!("--{} {}", key.flag, key.form) };
         let default = if key.default.is_empty() { String::new() } else { code(key.default) };

@@ -84,20 +84,27 @@ async fn every_route_asks_for_the_rights_that_the_table_says_and_for_no_other() 
 #[test]
 fn the_page_on_rights_says_what_the_table_says() {
     let mut page = String::from(
-        "# Rights\n\nWhat a token must be allowed to do for each route of a server. `UPDATE_EXPECT=1` and the test of this name write the page.\n\n\
-         `operator:write` is the CA itself: whoever has it can let a server join, which can open the root's key.\n\n\
-         The last column says how the route treats a [namespace](../guides/namespaces.md#which-requests-take-a-namespace).\n\n\
-         | route | permission | resource | namespace |\n|---|---|---|---|\n",
+        "# Permissions\n\n\
+         This page lists the ACL permission that each route of a server's HTTP API requires. It is generated from the\n\
+         route table: to update it, run `UPDATE_EXPECT=1 cargo test --workspace --lib the_page`.\n\n\
+         Grant `operator:write` only to administrators of the CA. A token with this permission can add a server to the\n\
+         datacenter, and a server in the primary datacenter can decrypt the root key.\n\n\
+         The last column shows how each route handles the\n\
+         [namespace of a request](../guides/namespaces.md#which-requests-take-a-namespace):\n\n\
+         - `scoped`: the namespace selects the objects that the route reads or writes.\n\
+         - `independent`: the route accepts any namespace, and the result does not depend on it.\n\
+         - `refused`: the route responds with status 400 to a namespace other than `default` or `*`.\n\n\
+         | route | required permission | applies to | namespace |\n|---|---|---|---|\n",
     );
     for route in ROUTES {
         let rights: Vec<String> = needed(route).iter().map(|right| format!("`{right}`")).collect();
         let (rights, on) = match (route.right, route.named) {
             (Right::Public, _) => ("none".into(), ""),
             (Right::AnyToken, []) if ENDS_A_LOGIN.contains(&route.path) => {
-                ("any token".into(), "that of a login, which it ends")
+                ("any token".into(), "the caller's token, which must come from a login")
             }
-            (Right::AnyToken, []) => ("any token".into(), "rows that it may not see are left out"),
-            (Right::AnyToken, _) => (rights.join(" and "), "the resource in the request"),
+            (Right::AnyToken, []) => ("any token".into(), "only the data that the token may read"),
+            (Right::AnyToken, _) => (rights.join(" and "), "the resource named in the request"),
             (
                 Right::ServiceWrite
                 | Right::IntentionRead
@@ -105,9 +112,9 @@ fn the_page_on_rights_says_what_the_table_says() {
                 | Right::NamespaceRead
                 | Right::NamespaceWrite,
                 _,
-            ) => (rights.join(""), "the resource in the path"),
+            ) => (rights.join(""), "the resource named in the path"),
             (Right::AclReadWithin | Right::AclWriteWithin, _) => {
-                (rights.join(""), "the namespace that the request names, else the token's")
+                (rights.join(""), "the request's namespace, which defaults to the token's")
             }
             (Right::AgentRead, _) => (rights.join(""), "the node that receives the request"),
             _ => (rights.join(""), ""),

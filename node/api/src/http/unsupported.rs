@@ -28,7 +28,7 @@ pub const NOT_HERE: &[(&str, &str)] = &[
     ("/v1/operator/raft", "this Raft operation; to remove a server, use /v1/carrack/members"),
     ("/v1/operator", "this operator route"),
     ("/v1/acl/oidc", "browser-based (OIDC) login"),
-    ("/v1/acl/templated-polic", "templated policies"),
+    ("/v1/acl/templated-policy", "templated policy operations other than list, read and preview"),
     ("/v1/acl", "this part of Consul's ACL API"),
     ("/v1/internal", "Consul's internal routes"),
     ("/ui", "a web interface"),
@@ -58,7 +58,7 @@ mod tests {
             ("/v1/kv/a/b", "the key/value store"),
             ("/v1/catalog/services", "the service catalog"),
             ("/v1/agent/services", "the service catalog"),
-            ("/v1/config/proxy-defaults/global", "config entries of other kinds"),
+            ("/v1/config/proxy-defaults/global", "config entries of kinds other than service-intentions"),
             ("/v1/session/create", "sessions and locks"),
             ("/v1/pki_int/roles/web", "Vault's PKI"),
         ] {

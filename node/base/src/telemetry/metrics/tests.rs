@@ -149,7 +149,7 @@ fn the_page_on_metrics_has_every_metric() {
     [&server, &agent].into_iter().for_each(fill);
     let table = |metrics: &Metrics, other: &Metrics, is_of_other: bool| {
         let text = text(metrics, 0);
-        let mut table = String::from("| metric | labels | what it shows |\n|---|---|---|\n");
+        let mut table = String::from("| metric | labels | description |\n|---|---|---|\n");
         for metric in metrics.registry.described() {
             if other.registry.described().iter().any(|of_other| of_other.name == metric.name) != is_of_other {
                 continue;
