@@ -1,4 +1,4 @@
-//! The command line of the simulator.
+//! The simulator's command-line interface.
 
 mod describe;
 mod mutants;
@@ -17,7 +17,7 @@ use clap::{Args, Parser, Subcommand};
 
 use self::{mutants::Mutants, one::One, run::Run, saved::Save, shrink::Shrink};
 
-/// Runs carrack's federations in one deterministic world: one seed decides everything, and always the same.
+/// Deterministic simulator for carrack. A seed determines the whole simulation run, so every run is reproducible.
 #[derive(Debug, Parser)]
 #[command(name = "carrack-simulation", version)]
 pub struct Cli {
@@ -27,43 +27,43 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run many seeds, a process for each
+    /// Run many seeds, each in its own process
     Run(Run),
-    /// Run one seed here, and show what happened
+    /// Run one seed and show the result
     Replay(Replay),
-    /// Find the fewest faults of a failing seed that still make it fail
+    /// Find the smallest set of faults that still makes a failing seed fail
     Shrink(Shrink),
-    /// Write a world to a file, so that it stays the same when the code changes that draws it
+    /// Save a scenario to a file, so that it stays reproducible when the scenario generator changes
     Save(Save),
     /// Build a copy of the source with the mutants in simulation/mutants, and check that each is caught
     Mutants(Mutants),
-    /// Run one seed here and print its report as JSON: what the other commands start
+    /// Run one seed and print its report as JSON (used internally by the other commands)
     #[command(hide = true)]
     One(Alone),
 }
 
-/// One seed, for another command.
+/// Arguments of the hidden `one` command, which the other commands run as a child process.
 #[derive(Debug, Args)]
 struct Alone {
     #[command(flatten)]
     one: One,
-    /// End as soon as standard input does: whoever holds its other end is gone
+    /// Exit when standard input is closed, which means that the parent process has exited
     #[arg(long)]
     until_input_ends: bool,
 }
 
-/// What is replayed.
+/// Arguments of the `replay` command.
 #[derive(Debug, Args)]
 struct Replay {
     #[command(flatten)]
     one: One,
-    /// Print every event, not only the last ones of a failure
+    /// Print every event, instead of only the last events before a failure
     #[arg(long)]
     trace: bool,
-    /// Write a timeline of leaders, faults and leaves
+    /// Write an HTML timeline of leaders, faults and issued certificates to this file
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Show the servers' own log lines, by a filter such as `info,openraft=debug`
+    /// Print the servers' logs, using a filter such as `info,openraft=debug`
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
 }
@@ -92,7 +92,7 @@ impl Cli {
     }
 }
 
-/// A list of numbers of faults, such as `0,4,7`.
+/// A comma-separated list of fault numbers, such as `0,4,7`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Numbers(BTreeSet<usize>);
 

@@ -1,5 +1,5 @@
-//! A client of the HTTP API: of servers over TLS, from a host of its own, or of the agent of its own host. Every request has a
-//! deadline, and every connection can be replaced.
+//! An HTTP API client for simulated workloads. It connects either to servers over TLS or to the agent on its own host.
+//! Every request has a deadline, and the client can reopen any connection.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -39,7 +39,7 @@ pub const HTTPS_PORT: u16 = 8501;
 /// The most bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
-/// How a client comes to whom it asks.
+/// The way a client connects: to a server over TLS, or to the local agent over loopback.
 enum Way {
     /// To a server, over TLS.
     Tls(ClientDialer),
@@ -47,7 +47,7 @@ enum Way {
     Loopback,
 }
 
-/// A client.
+/// An HTTP API client that keeps one connection per host.
 pub struct Client {
     way: Way,
     token: Option<String>,
@@ -56,7 +56,7 @@ pub struct Client {
     connections: BTreeMap<String, SendRequest<Full<Bytes>>>,
 }
 
-/// An answer.
+/// A response from the HTTP API.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The HTTP status.
@@ -95,7 +95,7 @@ impl Answer {
     }
 }
 
-/// No answer came: whether the request was done is unknown, unless it was never sent.
+/// The reason why a request got no response. Unless the request was never sent, it may still have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Lost {
     /// It never left.
@@ -106,7 +106,7 @@ pub enum Lost {
     NoAnswer(String),
 }
 
-/// A request.
+/// A request to the HTTP API, with its timeout.
 #[derive(Clone, Debug)]
 pub struct Call<'a> {
     /// The method.

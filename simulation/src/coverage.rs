@@ -1,4 +1,5 @@
-//! Situations that a batch of seeds must hit: a simulator that never gets there proves nothing about them.
+//! Coverage points: situations that at least one seed in a batch must reach. Passing seeds prove nothing about a
+//! situation that the simulator never reaches.
 
 use std::{
     collections::BTreeSet,
@@ -7,7 +8,7 @@ use std::{
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal,)+) => {
-        /// A situation.
+        /// A situation that at least one seed in a batch must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub enum Mark {
@@ -173,7 +174,7 @@ marks! {
     OpenConnectionDenied = "a deny ended a connection through a proxy",
 }
 
-/// Which situations a run has hit.
+/// The coverage points that a simulation run has reached.
 #[derive(Debug, Default)]
 pub struct Marks(Mutex<BTreeSet<Mark>>);
 

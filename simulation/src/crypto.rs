@@ -1,5 +1,6 @@
-//! The ports of cryptography with randomness from the seed: keys, signatures, sealing. The same seed gives the same bytes,
-//! in the formats of the real ones, so that the real code and the operator's tools read them.
+//! Deterministic implementations of carrack's cryptography traits: key generation, signing and sealing. The same seed
+//! produces the same bytes. The formats are the production formats, so production code and operator tools can read the
+//! output.
 
 pub mod entropy;
 pub mod failing;

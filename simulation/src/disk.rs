@@ -1,5 +1,6 @@
-//! The disks of simulated servers: the second implementation of the ports for the log, files and keys. What was not synced is
-//! lost, torn or there after a crash; what was, stays, unless a fault takes it. A disk outlives the processes that use it.
+//! Simulated disks, which implement the storage traits for the Raft log, files and keys. After a crash, unsynced data
+//! may be lost, torn or intact. Synced data survives unless a fault damages it. A disk outlives the processes that use
+//! it.
 
 mod damage;
 mod engine;
@@ -39,10 +40,11 @@ const LOG: &str = "log";
 /// The part of a disk that is the key store.
 const KEYS: &str = "keys";
 
-/// One disk. Clones share it.
+/// A simulated disk. Clones refer to the same disk.
 ///
-/// A process takes its handles with [`Disk::engine`], [`Disk::files`] and [`Disk::keys`] when it starts. The calls that end a
-/// process (`kill`, `crash`, `wipe`, `restore`) make all of them dead: they answer errors and change nothing.
+/// A process obtains its handles from [`Disk::engine`], [`Disk::files`] and [`Disk::keys`] at startup. The methods that
+/// terminate a process (`kill`, `crash`, `wipe`, `restore`) invalidate all handles. An invalid handle returns errors
+/// and changes nothing.
 #[derive(Clone)]
 pub struct Disk {
     state: Arc<Mutex<State>>,

@@ -1,5 +1,5 @@
-//! What goes wrong, when, and for how long. The whole plan is drawn from the seed before the run, so that a part of it can be
-//! replayed; whom a fault hits is decided when it begins.
+//! The fault plan: the faults to inject, their start times and their durations. The whole plan is generated from the
+//! seed before the run, so any subset of it can be replayed. A fault's target server is chosen when the fault starts.
 
 mod agents;
 mod clocks;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{agents::AgentFault, draw::plan, inject::Injector, year::plan as plan_of_year};
 
-/// A fault in its place.
+/// A fault with its number, start time, duration and datacenter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Planned {
     /// Its number in the plan of its seed.
@@ -35,7 +35,7 @@ pub struct Planned {
     pub fault: Fault,
 }
 
-/// Whom a fault hits.
+/// A selector for the server that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
     /// The server that leads; of two, the one of the older term.
@@ -46,7 +46,7 @@ pub enum Target {
     Any(usize),
 }
 
-/// Which way nothing comes through.
+/// The direction in which a datacenter's WAN traffic is blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Way {
     /// To the datacenter.
@@ -57,7 +57,7 @@ pub enum Way {
     Both,
 }
 
-/// A fault.
+/// A fault that the simulator can inject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
     /// A group of servers and the others do not reach each other.
@@ -116,7 +116,7 @@ pub enum Fault {
     Agent(usize, AgentFault),
 }
 
-/// A persisted step of a plan, after which a leader may fall.
+/// A committed step of one of the leader's multi-step operations. A fault can kill the leader right after such a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Step {
     /// A server was admitted.
@@ -214,7 +214,7 @@ impl Step {
     }
 }
 
-/// What fails on a disk that is in use.
+/// A kind of I/O error that is injected while a server is using its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskTrouble {
     /// A sync.
@@ -229,7 +229,7 @@ pub enum DiskTrouble {
     Read,
 }
 
-/// What a disk lost.
+/// A kind of data corruption or data loss on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Damage {
     /// A bit of an entry.
@@ -252,7 +252,7 @@ pub enum Damage {
     All,
 }
 
-/// What an operator does.
+/// An action that the simulated operator performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// Adds a server.
@@ -289,7 +289,8 @@ pub enum Action {
     RevokeServer,
 }
 
-/// The kind of a new root's key. None of RSA: those keys come from a pool of two, and no root has another's.
+/// The key type of the new root in a rotation. RSA is excluded because the RSA key pool has at most two keys of each
+/// size, and roots must not share a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RotatedKey {
     /// `ec-p256`

@@ -1,6 +1,6 @@
-//! What must always hold, one file each. An invariant says what it is after, is told of every applied entry, every disk operation,
-//! every step and the end of the run, and has a synthetic test that shows that it fires. Each works on what has changed: no step
-//! copies or hashes a whole state or log.
+//! The invariants that the simulator checks, one per file. Each invariant documents its property, and has a unit test
+//! that shows that it detects a violation. It is notified of every applied entry, disk operation and simulation step,
+//! and of the end of the run. Checks are incremental: no step copies or hashes a whole state or log.
 
 mod committed_immutable;
 mod committed_on_quorum;
@@ -77,7 +77,7 @@ use crate::{
 /// How many steps of the world may pass before every server is looked at although nothing happened on its disk.
 const LOOK_EVERY: u64 = 32;
 
-/// What every hook can see.
+/// The simulation state that is passed to every invariant hook.
 pub struct Scene<'a> {
     /// The world.
     pub shared: &'a Shared,
@@ -89,7 +89,8 @@ pub struct Scene<'a> {
     pub views: &'a BTreeMap<String, View>,
 }
 
-/// Something that must always hold. Every hook is called after a step of the world, in this order; most need one or two.
+/// A property that must always hold. After each simulation step, the hooks are called in the order of their
+/// declaration. Most invariants implement only one or two hooks.
 pub trait Invariant {
     /// Something happened on a server's disk; the stores have followed it.
     fn disk(&mut self, _scene: &Scene<'_>, _host: &str, _event: &DiskEvent) {}
@@ -111,7 +112,7 @@ pub trait Invariant {
     fn finished(&mut self, _scene: &Scene<'_>) {}
 }
 
-/// Every invariant of a world.
+/// All invariants of a simulation run.
 pub struct Invariants {
     shared: Arc<Shared>,
     /// In the order of their numbers.
@@ -122,7 +123,7 @@ pub struct Invariants {
     steps: u64,
 }
 
-/// One datacenter, and what must hold within it.
+/// The observed state of one datacenter, and the invariants that are checked within it.
 struct Datacenter {
     number: usize,
     stores: Stores,

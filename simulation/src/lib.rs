@@ -1,5 +1,6 @@
-//! Whole carrack federations in one deterministic world: the real code of `node`, `raft` and `authority` on ports of the
-//! simulator's. One seed decides the configuration, the faults, the workload, every key and every timer.
+//! A deterministic simulator for multi-datacenter carrack deployments. It runs the production code of `node`, `raft`
+//! and `authority` on simulated networks, disks and clocks. One seed determines the configuration, faults, workload,
+//! keys and timers of a simulation run.
 
 pub mod coverage;
 

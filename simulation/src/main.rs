@@ -1,4 +1,5 @@
-//! `carrack-simulation`: runs seeds, replays one, shrinks its faults, and checks that mutants are caught.
+//! The `carrack-simulation` binary. It runs and replays seeds, minimizes the faults of failing seeds, and checks that
+//! mutants are caught.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,6 @@
-//! What clients saw, and whether it can have happened: histories of operations on registers, a check of each finished
-//! operation at once, and a check of whole histories for linearizability. Data only: nothing here waits or draws.
+//! Checks that the responses that clients received are consistent. It records histories of register operations, checks
+//! each operation as it completes, and checks whole histories for linearizability. This module only processes data: it
+//! never waits or uses randomness.
 
 pub mod client;
 pub mod history;

@@ -1,12 +1,13 @@
-//! Randomness from the seed: a stream for each purpose, so that more draws in one place change nothing in another.
+//! Random number streams derived from the seed. Each purpose has its own stream, so consuming more random numbers in
+//! one place does not affect any other.
 
 use rand::{SeedableRng, rngs::StdRng};
 use sha2::{Digest, Sha256};
 
-/// A stream of random numbers.
+/// A seeded random number generator.
 pub type Stream = StdRng;
 
-/// Where every stream of a run comes from.
+/// The seed from which all random streams of a simulation run are derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seed(pub u64);
 

@@ -1,4 +1,5 @@
-//! What a seed decides before anything runs: the size of the world, its times, which faults there are and how many.
+//! Derives a scenario from a seed before the run starts: the size of the deployment, its timings, and the kinds and
+//! number of faults.
 
 pub mod year;
 
@@ -37,7 +38,7 @@ const REFRESH_HINT: Duration = Duration::from_secs(2);
 /// The life of a root that outlives everything: ten years.
 const ROOT_TTL: Duration = Duration::from_secs(87_600 * 3600);
 
-/// A world, before it runs.
+/// The complete configuration and fault plan of a simulation run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
@@ -79,7 +80,7 @@ pub struct Scenario {
     pub plan: Vec<Planned>,
 }
 
-/// What is there for workloads.
+/// The service mesh settings of a scenario: its agents and its default intention policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mesh {
@@ -89,7 +90,7 @@ pub struct Mesh {
     pub allows_by_default: bool,
 }
 
-/// The datacenters beside the primary.
+/// The secondary datacenters of a scenario and their WAN and replication settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Federation {
@@ -319,7 +320,8 @@ fn ca(random: &mut Stream) -> CaConfig {
     }
 }
 
-/// The settings of consensus in a file: the product reads and writes them only as its own configuration.
+/// The serialized form of the Raft settings in a saved scenario. carrack itself serializes these settings only as part
+/// of its configuration.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "RaftSettings", deny_unknown_fields)]
 struct SavedRaftSettings {

@@ -1,5 +1,6 @@
-//! One seed as a page that needs nothing beside itself: what every server was and did, faults from their begin to their end, leaves,
-//! handshakes and refusals over time. Shapes are drawn here; the script in the page only zooms, shows and searches.
+//! Renders a simulation run as a self-contained HTML timeline. It shows each server's role and activity, the duration
+//! of each fault, issued certificates, handshakes and rejections. All shapes are drawn here, and the page's script only
+//! handles zooming, details and search.
 
 mod drawing;
 mod lanes;

@@ -1,4 +1,5 @@
-//! What happens in a run, event by event. Two runs of one seed give the same trace, byte for byte; its digest says so in a line.
+//! Records the events of a simulation run. Two runs of the same seed produce byte-identical traces, which can be
+//! verified by comparing their digests.
 
 use std::{collections::VecDeque, fmt, sync::Arc};
 
@@ -8,7 +9,7 @@ use sha2::{Digest, Sha256};
 /// The events that a failing seed prints.
 pub const LAST_EVENTS: usize = 200;
 
-/// What kind of thing happened.
+/// The category of a trace event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -58,7 +59,7 @@ impl Kind {
     }
 }
 
-/// What a timeline draws of an event without reading its text.
+/// Structured data about a trace event, so that the timeline does not have to parse the event's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Detail {
     /// Nothing but the event.
@@ -91,7 +92,7 @@ pub enum Detail {
     Failed,
 }
 
-/// Where a process is in its life.
+/// The lifecycle state of a process, as shown on the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
     /// It starts.
@@ -104,7 +105,7 @@ pub enum Life {
     Refused,
 }
 
-/// One event.
+/// One event in the trace.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Event {
     /// Microseconds of simulated time.
@@ -127,7 +128,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// Which events are kept whole.
+/// The trace's retention mode: keep only the most recent events, or all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
     /// The last [`LAST_EVENTS`].
@@ -136,7 +137,7 @@ pub enum Keep {
     All,
 }
 
-/// The events of a run.
+/// The event trace of a simulation run, with its running digest.
 pub struct Trace {
     keep: Keep,
     hash: Sha256,

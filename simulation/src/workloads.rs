@@ -1,4 +1,5 @@
-//! The clients of a world: each runs its workloads until the world ends. `progress` tells when it is formed, alive and at rest.
+//! The simulated clients, each of which runs its workloads until the simulation run ends. The `progress` module detects
+//! when the cluster has formed, has recovered from its faults, and has become idle.
 
 mod agent;
 mod attacker;
@@ -104,7 +105,7 @@ async fn run_client(shared: Arc<Shared>, number: usize) -> turmoil::Result {
     Ok(())
 }
 
-/// One workload of a client, with connections and randomness of its own.
+/// The context of one client workload, with its own connections and random stream.
 pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) datacenter: usize,

@@ -1,5 +1,6 @@
-//! A world: hosts of servers and clients on one simulated network, the faults that are planned for it, and the checks after every
-//! step. It forms a datacenter, lives through its faults, is healed in part, and must come to rest.
+//! A simulation run: server and client hosts on one simulated network, a fault plan, and invariant checks after every
+//! step. A run forms the datacenters, injects its faults, heals some of the servers, and then requires the system to
+//! converge.
 
 pub mod agent;
 pub mod clock;
@@ -60,7 +61,7 @@ const RESTED_WITHIN: Duration = Duration::from_secs(60);
 /// How long everything may take after that: the operator's last jobs end within their own time.
 const DONE_WITHIN: Duration = Duration::from_secs(180);
 
-/// A world.
+/// One simulation run, with its hosts, fault injector and invariants.
 pub struct World {
     sim: turmoil::Sim<'static>,
     shared: Arc<Shared>,
@@ -265,7 +266,7 @@ impl World {
     }
 }
 
-/// Whether a killed process takes its machine with it.
+/// Whether a host keeps or loses power when its process is killed. A power loss may discard unsynced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Power {
     /// What was written is still in the operating system.

@@ -1,4 +1,4 @@
-//! A run in words.
+//! Formats the result of a simulation run for the terminal.
 
 use super::one::One;
 use crate::world::Report;

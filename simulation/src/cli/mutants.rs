@@ -1,4 +1,5 @@
-//! `mutants`: tests the simulator with deliberate bugs. A mutant that no seed catches shows a gap in the invariants or the workloads.
+//! The `mutants` command, which tests the simulator with deliberate bugs (mutants). A mutant that no seed catches
+//! reveals a gap in the invariants or the workloads.
 
 mod build;
 mod catalog;
@@ -25,10 +26,10 @@ pub(super) struct Mutants {
     /// The number of seeds to try if a mutant's recorded seed does not catch it
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// The first of those seeds
+    /// The first seed to try if a mutant's recorded seed does not catch it
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Seeds to run at once; by default, one for each core
+    /// The number of seeds to run in parallel; by default, one per CPU core
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
     /// Record the seeds and invariants that caught the mutants, and regenerate the table
@@ -96,7 +97,7 @@ impl Mutants {
     }
 }
 
-/// A seed that catches a mutant.
+/// A seed that detects a mutant, and the invariant that it violates.
 struct Catch {
     seed: u64,
     invariant: String,

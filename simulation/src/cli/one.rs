@@ -1,4 +1,5 @@
-//! One seed in this process: one world in a process, because consensus and its libraries draw from sources that are the process's.
+//! Runs one seed in the current process. Each simulation run needs its own process, because Raft and its libraries use
+//! process-wide sources of randomness.
 
 use std::path::Path;
 
@@ -16,19 +17,20 @@ use crate::{
     world::{Report, World},
 };
 
-/// Which world.
+/// Arguments that select one simulation run.
 #[derive(Clone, Debug, Args)]
 pub(super) struct One {
-    /// What decides everything
+    /// The seed, which determines the whole simulation run
     #[arg(required = false, required_unless_present = "file", default_value_if("file", ArgPredicate::IsPresent, "0"))]
     pub(super) seed: u64,
-    /// The world in this file instead of one that is drawn
+    /// Load the scenario from this file instead of generating it from a seed
     #[arg(long, value_name = "FILE", conflicts_with = "seed")]
     pub(super) file: Option<SavedWorld>,
-    /// A year instead: three datacenters with five servers, rotations, and 400 generations of leaves; or so many hundredths of it
+    /// Run the one-year scenario (three datacenters of five servers, root rotations, 400 generations of certificates),
+    /// or this percentage of it
     #[arg(long, value_name = "HUNDREDTHS", num_args = 0..=1, default_missing_value = "100", conflicts_with = "file")]
     pub(super) year: Option<u32>,
-    /// Only these faults of its plan, by number; an empty list: none
+    /// Inject only the faults with these comma-separated numbers; an empty list injects none
     #[arg(long, value_name = "NUMBERS")]
     pub(super) only: Option<Numbers>,
     /// The build that runs the world in a child process; `None` is this program.

@@ -1,5 +1,5 @@
-//! How long a seed may take. Its process has stopped getting anywhere when so much time has passed for it, and time in which it was
-//! ready and had no processor does not count: a busy machine says nothing of a seed.
+//! The timeout for a seed's child process. Time that the process spends waiting for a CPU does not count, so a busy
+//! machine does not make a seed look stuck.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ pub(super) const SEED_WITHIN: Duration = Duration::from_secs(90);
 /// How long it is waited for at all. Beside the tests, a long seed gets a thirtieth of a core for minutes.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(3600);
 
-/// What to think of a seed whose process has not ended yet.
+/// The result of checking a seed's running process against its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opinion {
     /// Look again after this time.

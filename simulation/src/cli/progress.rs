@@ -1,4 +1,4 @@
-//! What the command says to whoever waits for it: on standard error, so that what is asked for stands alone on standard output.
+//! Prints progress messages to standard error, so that standard output contains only the requested results.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 

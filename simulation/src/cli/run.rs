@@ -1,4 +1,4 @@
-//! `run`: many seeds, and a summary that fails if something does not hold.
+//! The `run` command, which runs many seeds, prints a summary and fails if any invariant is violated.
 
 use std::{collections::BTreeMap, num::NonZeroUsize, path::Path, thread::available_parallelism, time::Duration};
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::world::{Report, shared::Violation};
 
-/// The digests of the traces of seeds that run twice.
+/// Trace digests by seed, used to check that two runs of a seed are identical.
 #[derive(Default)]
 struct Traces(BTreeMap<u64, String>);
 
@@ -40,31 +40,31 @@ const FAILURES_TOLD: usize = 3;
 /// The seeds of a run that says neither how many nor for how long.
 const SEEDS: u64 = 200;
 
-/// Which seeds.
+/// Arguments of the `run` command.
 #[derive(Debug, Args)]
 pub(super) struct Run {
-    /// How many seeds; 200 without it and without `--minutes`
+    /// The number of seeds to run; by default 200, or unlimited with `--minutes`
     #[arg(long)]
     seeds: Option<u64>,
-    /// Begin no seed after this time; those that have begun end
+    /// Stop starting new seeds after this many minutes; seeds that have started run to completion
     #[arg(long)]
     minutes: Option<u64>,
-    /// The first seed; the others follow it. Without it, one that nobody knows before
+    /// The first seed of a consecutive range; random by default
     #[arg(long)]
     from: Option<u64>,
-    /// Seeds at once; without it as many as there are cores
+    /// The number of seeds to run in parallel; by default, one per CPU core
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Run so many of them a second time and compare the traces
+    /// Run this many of the seeds twice and check that their traces are identical
     #[arg(long, default_value_t = 0)]
     twice: u64,
-    /// The worlds of `simulation/seeds/` instead, which have found something once
+    /// Run the saved regression scenarios in `simulation/seeds/` instead of generated ones
     #[arg(long, conflicts_with_all = ["seeds", "minutes", "from", "twice"])]
     regressions: bool,
-    /// What it always does: go on after a failure
+    /// Has no effect: the command always continues after a failure
     #[arg(long, hide = true)]
     keep_going: bool,
-    /// Fail if a situation that seeds must hit was not hit by any of them
+    /// Fail if any coverage point was not reached by at least one seed
     #[arg(long)]
     marks: bool,
 }

@@ -1,4 +1,4 @@
-//! Runs seeds, each in a process of its own, as many at once as there are cores.
+//! Runs seeds in parallel, each in its own child process. The default is one process per CPU core.
 
 use std::{io, path::PathBuf, pin::pin, process::Stdio};
 
@@ -17,7 +17,7 @@ use crate::world::{Report, shared::Violation};
 /// What does not hold when the process of a seed gave no report.
 pub(super) const PROCESS: &str = "process";
 
-/// What a process of one seed came to.
+/// The result of running one seed in a child process.
 pub(super) struct Ran {
     pub(super) one: One,
     /// None: the machine was too busy, and nothing is known of the seed.

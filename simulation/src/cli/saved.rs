@@ -1,5 +1,6 @@
-//! Worlds in files: a seed means another world when the code that draws it changes, a file means the same one for ever. Those in
-//! `simulation/seeds/` have found something once and must hold from then on.
+//! Saves scenarios to files and loads them. A seed produces a different scenario when the generator changes, but a
+//! saved scenario stays the same. The regression scenarios in `simulation/seeds/` each found a bug and must keep
+//! passing.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,7 +18,7 @@ use crate::scenario::Scenario;
 /// Where worlds are kept that have found something, seen from the root of the repository.
 pub(super) const FOLDER: &str = "simulation/seeds";
 
-/// A world in a file.
+/// The contents of a saved scenario file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Saved {
@@ -29,7 +30,7 @@ pub(super) struct Saved {
     scenario: Scenario,
 }
 
-/// A file with a world, as an argument.
+/// A saved scenario and its path, parsed from a command-line argument.
 #[derive(Clone, Debug)]
 pub(super) struct SavedWorld {
     path: PathBuf,
@@ -70,18 +71,18 @@ impl FromStr for SavedWorld {
     }
 }
 
-/// What is saved.
+/// Arguments of the `save` command.
 #[derive(Debug, Args)]
 pub(super) struct Save {
     #[command(flatten)]
     one: One,
-    /// The file
+    /// The file to write the scenario to
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
-    /// What it has found, in a sentence
+    /// A one-sentence description of the bug that the scenario found
     #[arg(long, value_name = "TEXT")]
     found: String,
-    /// The commit that puts it right, or in which it was found
+    /// The commit that fixes the bug, or the commit in which it was found
     #[arg(long)]
     commit: String,
 }

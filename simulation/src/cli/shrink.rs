@@ -1,4 +1,5 @@
-//! `shrink`: the fewest faults of a failing seed that still make it fail, by halving (Zeller's delta debugging, ddmin).
+//! The `shrink` command, which finds the smallest set of faults that still makes a failing seed fail. It uses Zeller's
+//! delta debugging algorithm (ddmin).
 
 use std::{
     collections::BTreeSet,
@@ -14,12 +15,12 @@ use super::{Numbers, describe, one::One, progress::say, runner, saved};
 /// The most worlds that are run for it.
 const TRIES_MAX: usize = 400;
 
-/// What is shrunk.
+/// Arguments of the `shrink` command.
 #[derive(Debug, Args)]
 pub(super) struct Shrink {
     #[command(flatten)]
     one: One,
-    /// Write the smallest world to this file
+    /// Save the minimized scenario to this file
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! What many seeds came to, as tables.
+//! Aggregates the results of many seeds and prints them as tables.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use crate::{
     world::{Report, shared::Counts},
 };
 
-/// See the module.
+/// The aggregated results of a batch of seeds.
 pub(super) struct Summary {
     began: Instant,
     seeds: u64,

@@ -1,5 +1,5 @@
-//! Writes the age format (age-encryption.org/v1) with randomness from a stream; the `age` crate reads it, and only draws
-//! from the operating system when it writes.
+//! Writes files in the age format (age-encryption.org/v1) with seeded randomness. The `age` crate reads them, but
+//! cannot write them deterministically because it always takes randomness from the operating system.
 
 use aws_lc_rs::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey},

@@ -1,5 +1,6 @@
-//! P-256 and P-384 keys from given scalars, and signers that choose their nonces by RFC 6979: the same message gives the
-//! same signature. aws-lc draws its nonces, so it cannot sign here; it reads the keys, multiplies points and verifies the signatures.
+//! Builds P-256 and P-384 keys from given scalars, and signs with deterministic nonces (RFC 6979). aws-lc uses random
+//! nonces, so the simulator cannot sign with it. aws-lc still parses the keys, multiplies points and verifies the
+//! signatures.
 
 use std::fmt;
 
@@ -38,7 +39,7 @@ fn curve_of(kind: KeyKind) -> &'static agreement::Algorithm {
     if kind == KeyKind::EcP384 { &agreement::ECDH_P384 } else { &agreement::ECDH_P256 }
 }
 
-/// Signs with ECDSA on P-256 with SHA-256 or on P-384 with SHA-384, in DER.
+/// A deterministic ECDSA signer for P-256 with SHA-256 or P-384 with SHA-384. Signatures are DER-encoded.
 pub(super) struct CurveSigner {
     key: CurveKey,
     public_key: PublicKey,

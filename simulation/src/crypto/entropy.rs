@@ -1,4 +1,5 @@
-//! Random bytes from the seed. Each start of a process has its own stream: a server that restarts repeats no number.
+//! Random bytes derived from the seed. Each incarnation of a process has its own stream, so a restarted server does not
+//! repeat random values.
 
 use std::{
     fmt,
@@ -10,7 +11,7 @@ use rand::Rng as _;
 
 use crate::random::{Seed, Stream};
 
-/// One start of the process of one host.
+/// One incarnation of a host's process, identified by the host name and the number of the start.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessStart {
     /// The host, such as `dc1/a`.
@@ -32,7 +33,7 @@ impl fmt::Display for ProcessStart {
     }
 }
 
-/// The entropy port of one process.
+/// The seeded `Entropy` implementation for one process.
 pub struct SeededEntropy(Mutex<Stream>);
 
 impl SeededEntropy {

@@ -1,4 +1,4 @@
-//! Keys that sign nothing for a while, as those in a device that is gone.
+//! Signers that fail temporarily, like keys in an unreachable HSM.
 
 use std::sync::{
     Arc,
@@ -8,7 +8,7 @@ use std::sync::{
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
 use carrack_base::keys::secret::{KeyError, KeyMaker, SecretKey};
 
-/// Whether the keys of a server fail. Clones share it.
+/// A switch that makes a server's signing operations fail. Clones share the same switch.
 #[derive(Clone, Debug, Default)]
 pub struct FailingSwitch(Arc<AtomicBool>);
 
@@ -23,7 +23,7 @@ impl FailingSwitch {
     }
 }
 
-/// A key maker whose signers may fail.
+/// A key factory whose signers fail while a [`FailingSwitch`] is on.
 pub struct FailingKeyMaker<M> {
     maker: M,
     switch: FailingSwitch,

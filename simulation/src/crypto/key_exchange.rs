@@ -1,5 +1,6 @@
-//! The key exchange of TLS in worlds: both ends agree on a known secret. Nothing of carrack depends on how the secret came about, and X25519
-//! takes 3 % of a seed. Certificates, the handshake's signatures and the encryption of records are real.
+//! A fake TLS key exchange in which both peers use a fixed secret. carrack does not depend on how the secret is
+//! derived, and X25519 takes 3 % of a seed's run time. Certificates, handshake signatures and record encryption are
+//! real.
 
 use rustls::{
     Error, NamedGroup,
@@ -9,7 +10,7 @@ use rustls::{
 /// As long as a share of X25519, whose name it bears: messages keep their sizes.
 const SHARE: [u8; 32] = [9; 32];
 
-/// See the module.
+/// A TLS key exchange that always produces the same shared secret.
 #[derive(Debug)]
 pub(super) struct KnownSecret;
 

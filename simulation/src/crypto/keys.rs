@@ -1,5 +1,5 @@
-//! The key maker of simulated servers: keys from the seed, signatures without chance, each key noted for the invariant that
-//! keys stay at home. Keys and signatures have the real ones' formats, and aws-lc reads and verifies them.
+//! The key factory of simulated servers. Keys are derived from the seed, and signatures are deterministic. Both use the
+//! production formats, so aws-lc can parse and verify them. Each key is registered for the `keys_stay_home` invariant.
 
 use std::{
     collections::VecDeque,
@@ -31,10 +31,10 @@ use crate::random::Seed;
 /// The signers that a process keeps at hand: of its issuer, its certificate, and the roots.
 const SIGNERS_MAX: usize = 8;
 
-/// A key in PKCS#8, and its signer.
+/// A cached PKCS#8 private key and its signer.
 type Kept = (Zeroizing<Vec<u8>>, Arc<dyn Signer>);
 
-/// Makes the keys of one process.
+/// The seeded key factory of one process.
 pub struct SeededKeyMaker {
     entropy: SeededEntropy,
     owner: Home,

@@ -1,5 +1,5 @@
-//! A CA provider outside of the servers, as a Vault or an HSM is: it keeps the keys of its roots to itself, takes its time, and does not
-//! always do it.
+//! A simulated external CA provider, like Vault or an HSM. It never exports its root keys, responds with a delay and
+//! sometimes fails.
 
 use std::{
     collections::BTreeMap,
@@ -38,7 +38,7 @@ const FAILS_ONE_IN: u32 = 6;
 /// Of so many things it never says anything of one.
 const HANGS_ONE_IN: u32 = 40;
 
-/// See the module.
+/// A simulated external CA provider.
 pub struct OutsideProvider {
     maker: SeededKeyMaker,
     inside: Mutex<Inside>,

@@ -1,5 +1,5 @@
-//! Every private key of a run and whose it is, so that the invariant `keys_stay_home` can search for its bytes in packets,
-//! files and log lines.
+//! Records every private key in a simulation run and its owner. The `keys_stay_home` invariant uses this registry to
+//! search packets, files and log lines for leaked keys.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use super::search::{Index, Searched};
 /// of index are affordable.
 const SECRETS_MAX: usize = 100_000;
 
-/// Where a secret may be.
+/// The owner of a secret, which determines where the secret is allowed to appear.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Home {
     /// With one host: in its memory, and in those of its files that are for keys.
@@ -42,7 +42,7 @@ impl fmt::Display for Home {
     }
 }
 
-/// A secret to note.
+/// A labeled secret to add to the registry.
 pub struct Secret {
     what: &'static str,
     searched: Searched,
@@ -61,7 +61,7 @@ impl Secret {
     }
 }
 
-/// A secret that was noted.
+/// A secret in the registry, with its owner.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Needle {
     /// Whose it is.
@@ -78,7 +78,7 @@ impl fmt::Debug for Needle {
     }
 }
 
-/// A secret that was found where the search looked.
+/// An occurrence of a registered secret in the searched bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// Whose it is.
@@ -97,7 +97,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The private keys of a run, shared by every key maker and the invariants.
+/// The registry of all private keys in a simulation run, shared by the key factories and the invariants.
 #[derive(Clone, Default)]
 pub struct KeyRegistry(Arc<Mutex<Notes>>);
 

@@ -1,5 +1,5 @@
-//! The RSA keys of simulated servers: finding primes takes seconds and cannot be seeded through aws-lc, so that the keys
-//! come from files beside this one. They are published, hence secret to nobody.
+//! A pool of pregenerated RSA keys for simulated servers. Generating an RSA key takes seconds, and aws-lc cannot
+//! generate one from a seed. The keys are checked into the repository, so they are not secret.
 
 use carrack_authority::key::KeyKind;
 use carrack_base::keys::{

@@ -1,5 +1,5 @@
-//! The sealer of simulated servers: identities and files in the age format with randomness from the seed. Reading needs no
-//! randomness: it is the real sealer's.
+//! The sealer of simulated servers. It generates age identities and encrypts age files with seeded randomness.
+//! Decryption needs no randomness, so it uses the production sealer.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ use crate::random::Seed;
 
 const _: () = assert!(SEALED_BYTES_MAX <= CHUNK_BYTES, "one chunk of the age format takes whatever is sealed");
 
-/// Seals for one process.
+/// The seeded sealer of one process.
 pub struct SeededSealer {
     entropy: SeededEntropy,
     owner: Home,

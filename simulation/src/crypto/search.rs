@@ -1,6 +1,6 @@
-//! Searches bytes for many secrets at once, in the forms in which a secret gets out: raw, in base64 (also wrapped, as in
-//! PEM, also in JSON), in hexadecimal, as a printed list, as an age identity. An index of eight bytes of each form
-//! makes one pass over the bytes enough.
+//! Searches a byte string for many secrets at once, in each encoding in which a secret could leak: raw, base64
+//! (including line-wrapped, as in PEM or in PEM inside JSON), hexadecimal, a printed list of bytes, or an age identity.
+//! The index holds eight-byte fragments of each encoding, so one pass over the input is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ const FILTER_BITS_LOG2: u32 = 20;
 /// The most findings that one search answers: one is enough to fail.
 const FINDINGS_MAX: usize = 16;
 
-/// How a secret is written.
+/// An encoding in which a secret could leak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Form {
     /// The bytes themselves, also within DER.
@@ -92,7 +92,7 @@ pub(super) struct Searched {
     pub(super) text: Option<String>,
 }
 
-/// Where a form of a secret was found.
+/// A match of one encoding of a secret, with its offset in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hit {
     /// The secret's number, in the order of insertion.
@@ -103,10 +103,10 @@ pub(super) struct Hit {
     pub(super) offset: usize,
 }
 
-/// An occurrence of eight bytes in a form of a secret.
+/// An index entry: an eight-byte fragment of an encoded secret, and the position that it came from.
 type Anchor = (u64, usize, Form, usize);
 
-/// The secrets and the index of their forms.
+/// A search index over all encodings of a set of secrets.
 pub(super) struct Index {
     secrets: Vec<Searched>,
     anchors: BTreeSet<Anchor>,

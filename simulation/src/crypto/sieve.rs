@@ -1,4 +1,5 @@
-//! Picks from a stream of writes the bytes in which a secret may stand, also one that is split between writes.
+//! Filters a stream of writes down to the bytes that may contain a secret, including a secret that is split across
+//! writes.
 
 use bytes::Bytes;
 
@@ -7,7 +8,7 @@ use super::{registry::KeyRegistry, search::ANCHOR_BYTES};
 /// The longest secret in its longest form, as a list of decimal numbers.
 const SPLIT_BYTES_MAX: usize = 1024;
 
-/// The sieve of one connection.
+/// A filter that selects the writes on one connection that may contain a secret.
 pub struct Sieve {
     keys: KeyRegistry,
     kept: Vec<u8>,

@@ -1,5 +1,5 @@
-//! Verifies each signature once in a world: all its hosts see the same few certificates, and whether a signature is good never changes.
-//! Paths, dates and names are checked every time.
+//! Caches signature verification results within a simulation run. All hosts see the same few certificates, and the
+//! validity of a signature never changes. Certificate paths, validity periods and names are still checked every time.
 
 use std::{
     cell::RefCell,

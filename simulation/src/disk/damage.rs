@@ -1,4 +1,4 @@
-//! Damage of what is on the disk. Each answers whether there was anything to damage.
+//! Corrupts data that is already on a simulated disk. Each function returns whether it found any data to corrupt.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The engine port on a simulated disk. After a failed write it answers only errors, as its contract allows.
+//! The Raft log storage engine on a simulated disk. After a failed write, every operation returns an error, as the
+//! trait's contract allows.
 
 use std::{
     io::{Error, ErrorKind},
@@ -18,7 +19,7 @@ use super::{
     state::State,
 };
 
-/// The log of one process.
+/// One process's handle to the Raft log on a simulated disk.
 pub(super) struct DiskEngine {
     disk: Disk,
     process: u64,

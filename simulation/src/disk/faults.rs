@@ -1,10 +1,10 @@
-//! What can go wrong with a disk: rates that hold until they are changed, and single faults that are ordered one by one.
+//! Disk faults: error rates that apply until they are changed, and one-off faults that are injected individually.
 
 use std::time::Duration;
 
 use carrack_raft::engine::Slot;
 
-/// How often something happens, in a million operations.
+/// A probability, in occurrences per million operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rate(pub u32);
 
@@ -17,7 +17,7 @@ impl Rate {
     pub(super) const OUT_OF: u32 = 1_000_000;
 }
 
-/// How a disk behaves from now on. The default is a healthy disk that takes no time.
+/// The error rates, latencies and capacity of a disk. The default is a healthy disk with no latency.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
     /// The log cannot be made durable. What of it is durable is decided by the next crash.
@@ -48,7 +48,8 @@ pub struct DiskFaults {
     pub lies_about_files: bool,
 }
 
-/// One fault. The first group hits the next operation that it fits, the second damages now what is on the disk.
+/// A one-off disk fault. The variants up to `SlowSyncs` affect the next matching operations. The others corrupt data
+/// that is already on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskFault {
     /// The next sync of the log fails.

@@ -1,5 +1,6 @@
-//! The files on a simulated disk: what a reader sees, and where the disk itself still has something older. A replaced file is
-//! durable, and with it its directory; a deletion is durable only with the next replacement, as `Directory` does not wait for it.
+//! The files on a simulated disk. The table tracks both the contents that readers see and the older contents that a
+//! crash could bring back. Replacing a file makes that file and its directory durable. A deletion only becomes durable
+//! with the next replacement, because `Directory` does not sync after deleting.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,10 +11,10 @@ use crate::random::Stream;
 /// The files of which the disk has an older version at most. A disk's cache is finite: above it the first becomes durable.
 const UNSYNCED_MAX: usize = 256;
 
-/// The bytes of a file.
+/// The contents of a file.
 pub(super) type Content = Arc<[u8]>;
 
-/// The files of one directory.
+/// The files in one directory.
 #[derive(Clone, Default)]
 pub(super) struct Area {
     pub(super) written: BTreeMap<String, Content>,
@@ -53,7 +54,7 @@ impl Area {
     }
 }
 
-/// The files of all directories.
+/// The files in all directories of a disk.
 #[derive(Clone, Default)]
 pub(super) struct FileTable {
     pub(super) areas: BTreeMap<String, Area>,

@@ -1,4 +1,4 @@
-//! The files port on a simulated disk, for one directory and one process.
+//! Implements the file storage trait on a simulated disk, for one directory and one process.
 
 use std::{
     io::{Error, ErrorKind, Read, Result, Write},
@@ -10,7 +10,7 @@ use rand::RngExt;
 
 use super::{Disk, DiskEvent, DiskFault, file_table::Content, state::State};
 
-/// A directory as one process sees it.
+/// One process's handle to a directory on a simulated disk.
 #[derive(Clone)]
 pub(super) struct DiskFiles {
     disk: Disk,
@@ -71,7 +71,7 @@ impl Files for DiskFiles {
     }
 }
 
-/// A file without a name: nothing of it outlives the process.
+/// A file that is still being written and is not yet visible in its directory. It is lost if the process exits.
 struct Unfinished {
     files: DiskFiles,
     name: String,
@@ -97,7 +97,7 @@ impl NewFile for Unfinished {
     }
 }
 
-/// A file being read: it stays as it was opened, whatever happens to its name.
+/// A file that is open for reading. Its contents do not change if the file is replaced or deleted.
 struct OpenFile {
     files: DiskFiles,
     content: Content,

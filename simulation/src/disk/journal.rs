@@ -1,4 +1,5 @@
-//! What happened on a disk since somebody last asked: for the invariants and for the trace. Bounded; what is forgotten is counted.
+//! Records the operations on a simulated disk until they are collected for the invariants and the trace. The journal is
+//! bounded and counts the events that it drops.
 
 use std::{collections::VecDeque, fmt, sync::Arc};
 
@@ -12,7 +13,7 @@ const EVENTS_MAX: usize = 16_384;
 /// The most bytes of entries and files that events keep alive: a disk that nobody watches must not fill the memory.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Something that happened on a disk.
+/// An operation or other event on a simulated disk.
 #[derive(Clone, PartialEq, Eq)]
 pub enum DiskEvent {
     /// Events before this one were forgotten, because nobody asked for too long.
@@ -144,7 +145,7 @@ impl fmt::Debug for DiskEvent {
     }
 }
 
-/// The events that nobody has taken yet.
+/// A bounded queue of disk events that have not been collected yet.
 #[derive(Default)]
 pub(super) struct Journal {
     events: VecDeque<DiskEvent>,

@@ -1,4 +1,5 @@
-//! The key store port on a simulated disk. Its bytes never leave it but through `read` and through images of the whole disk.
+//! Implements the key store trait on a simulated disk. Key bytes leave the store only through `read` and through
+//! whole-disk images.
 
 use std::{
     io::{Error, Result},
@@ -12,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{Disk, DiskEvent, state::State};
 
-/// The keys as one process sees them.
+/// One process's handle to the key store on a simulated disk.
 pub(super) struct DiskKeys {
     disk: Disk,
     process: u64,

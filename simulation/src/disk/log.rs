@@ -1,5 +1,5 @@
-//! The log on a simulated disk: what is written, what is durable, and the changes between them in their order. A crash keeps a
-//! prefix of them, of which the last may be torn, as a log-structured store with checksums does.
+//! The Raft log on a simulated disk: its written state, its durable state, and the ordered list of unsynced changes. A
+//! crash keeps a prefix of the unsynced changes and may tear the last one, as in a log-structured store with checksums.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,7 +16,7 @@ const VALUE_OVERHEAD_BYTES: u64 = 20;
 /// The changes that stay undurable at most. A disk's cache is finite: above it the oldest reach the disk by themselves.
 const PENDING_MAX: usize = 65_536;
 
-/// A stored value.
+/// A stored value with its checksum.
 #[derive(Clone)]
 pub(super) struct Page {
     checksum: u32,
@@ -65,7 +65,7 @@ impl Page {
     }
 }
 
-/// Where a value lies.
+/// The location of a value in the log store: a log index or a metadata slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Place {
     Entry(u64),
@@ -89,10 +89,10 @@ fn checksum(place: Place, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(sum, bytes)
 }
 
-/// A new value for a place, or none.
+/// A write to a location, or a deletion if the value is `None`.
 type Change = (Place, Option<Page>);
 
-/// The values of a log.
+/// One version of the log store's contents, either as written or as durable.
 #[derive(Clone, Default)]
 pub(super) struct Layer {
     pub(super) entries: BTreeMap<u64, Page>,
@@ -120,14 +120,14 @@ impl Layer {
     }
 }
 
-/// The entries that a crash changed.
+/// The indexes of the log entries that a crash lost or brought back.
 #[derive(Default)]
 pub(super) struct Settled {
     pub(super) lost: Vec<u64>,
     pub(super) returned: Vec<u64>,
 }
 
-/// The log and the records beside it.
+/// The Raft log entries and metadata slots on a simulated disk.
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) written: Layer,

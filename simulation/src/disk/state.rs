@@ -1,4 +1,4 @@
-//! Everything that lies on one disk, and the dice for what goes wrong with it.
+//! The complete state of a simulated disk, including the random stream that decides when its faults occur.
 
 use std::{
     collections::BTreeMap,
@@ -13,10 +13,10 @@ use zeroize::Zeroizing;
 use super::{DiskEvent, DiskFault, DiskFaults, Rate, file_table::FileTable, journal::Journal, log::Log};
 use crate::random::Stream;
 
-/// Key bytes by slot.
+/// The stored private keys, by key slot.
 pub(super) type Keys = BTreeMap<KeySlot, Zeroizing<Vec<u8>>>;
 
-/// What a disk holds, and how it behaves.
+/// The contents and fault settings of a simulated disk.
 pub(super) struct State {
     pub(super) name: String,
     pub(super) random: Stream,

@@ -1,4 +1,4 @@
-//! What a simulated disk keeps, loses and says.
+//! Tests of the durability, data loss and event reporting of simulated disks.
 
 mod crashes;
 mod engine;

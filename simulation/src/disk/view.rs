@@ -1,4 +1,5 @@
-//! What lies on a disk, for the invariants and for searching it; and images of whole disks, to be put back later.
+//! Read-only views of a simulated disk for the invariants and secret searches, and whole-disk images that can be
+//! restored later.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +16,7 @@ use super::{
     state::{Keys, State},
 };
 
-/// What is written, and what of it a crash cannot take away.
+/// The written contents of a disk, and the durable contents that survive a crash.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DiskView {
     /// What a reader sees.
@@ -24,7 +25,7 @@ pub struct DiskView {
     pub durable: DiskContent,
 }
 
-/// The content of a disk without its key store: that one is where keys may be.
+/// The contents of a disk, excluding the key bytes in the key store, which is the one place where keys are allowed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DiskContent {
     /// The entries of the log, as they lie there, damaged or not.
@@ -70,7 +71,7 @@ fn content_of(log: &Layer, files: BTreeMap<String, BTreeMap<String, Arc<[u8]>>>,
     DiskContent { log: entries(true), torn: entries(false), slots, files, keys }
 }
 
-/// A copy of everything on a disk, as a reader of the disk sees it. Holds keys: it does not print.
+/// A copy of everything that a reader sees on a disk. It contains private keys, so its contents are never printed.
 #[derive(Clone)]
 pub struct DiskImage {
     pub(super) log: Layer,

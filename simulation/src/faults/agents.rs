@@ -1,4 +1,5 @@
-//! Faults of agents: they die, are cut off, sleep alone, have wrong clocks and full disks, and start while no server is there.
+//! Generates agent faults: crashes, network partitions, suspension of a single host, wrong clocks, full disks, and
+//! startup while no server is reachable.
 
 use std::time::Duration;
 
@@ -12,10 +13,10 @@ use super::{
 };
 use crate::{disk::DiskFaults, random::Stream, scenario::Scenario};
 
-/// A class of faults of agents.
+/// A generator for one class of agent faults. It returns the fault and its duration.
 type Draw = fn(&mut Stream) -> (AgentFault, Duration);
 
-/// A fault of one agent.
+/// A fault that affects one agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AgentFault {
     /// Its process is killed, and started again at the end.

@@ -1,5 +1,5 @@
-//! Servers that start with a wrong clock, which is set right after a while: drawn from streams of their own, so that the other faults of a
-//! seed stay as they are.
+//! Generates faults in which servers start with a wrong clock that is corrected later. These faults use their own
+//! random streams, so they do not change a seed's other faults.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Old copies of whole disks that are put back: drawn from a stream of their own, so that the other faults of a seed stay as they are.
+//! Generates faults that restore an old copy of a server's whole disk. These faults use their own random stream, so
+//! they do not change a seed's other faults.
 
 use std::time::Duration;
 

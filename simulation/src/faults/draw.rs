@@ -1,4 +1,5 @@
-//! Draws the plan of a seed: about half of the classes are off in any one, the others have a rate of their own.
+//! Generates a seed's fault plan. Each seed disables about half of the fault classes and picks a random rate for each
+//! of the others.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -13,7 +14,7 @@ use crate::{
     world::PRIMARY,
 };
 
-/// A class of faults: how one of it is drawn, and how long it lasts.
+/// A generator for one class of faults. It returns the fault and its duration.
 type Draw = fn(&mut Stream, &Scenario) -> (Fault, Duration);
 
 /// Seconds of a sleep past the end of every certificate but the roots.

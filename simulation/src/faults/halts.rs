@@ -1,4 +1,5 @@
-//! Halts in the primary of a world of several datacenters: every other one hears of them at once, or late when it is cut off.
+//! Generates issuance halts in the primary datacenter of a multi-datacenter run. Each secondary receives the halt
+//! immediately, or late if it is partitioned from the primary.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Carries out the plan of faults: begins each one, ends it in time, and restarts servers that ended themselves, as a service manager would.
+//! Executes the fault plan by starting and ending each fault on schedule. Like a service manager, it also restarts
+//! servers that have exited by themselves.
 
 mod clocks;
 mod disks;
@@ -33,7 +34,7 @@ const RIGHT_WITHIN_MS: i64 = 1000;
 
 pub(super) type Sim = turmoil::Sim<'static>;
 
-/// Carries out the plan of one world.
+/// The executor of a simulation run's fault plan.
 pub struct Injector {
     pub(super) shared: Arc<Shared>,
     began: Duration,
@@ -54,7 +55,7 @@ pub struct Injector {
     looping: BTreeSet<String>,
 }
 
-/// A fault that has begun and not ended.
+/// A fault that has started and has not ended yet.
 struct Active {
     ends_at: Duration,
     /// Its number in the plan; `None`: it is part of another fault.
@@ -62,7 +63,7 @@ struct Active {
     cure: Cure,
 }
 
-/// What ends a fault.
+/// The action that ends an active fault.
 pub(super) enum Cure {
     MendLinks(Vec<Direction>),
     ResumeConnections(String),
@@ -82,7 +83,7 @@ pub(super) enum Cure {
     WakeAgent(String, i64, Vec<Direction>),
 }
 
-/// A host whose links fail and recover in turn.
+/// A host whose network links repeatedly fail and recover.
 struct Flap {
     host: String,
     left: u32,

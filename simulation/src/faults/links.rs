@@ -1,4 +1,5 @@
-//! Which hosts reach which. Faults may overlap: a direction of a link is open again when the last of its faults has ended.
+//! Tracks network connectivity between hosts. Faults may overlap, so each direction of a link is restored only when its
+//! last fault has ended.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,10 +8,10 @@ use std::{
 
 use crate::world::shared::Shared;
 
-/// From one host to another.
+/// One direction of a network link: the sending host and the receiving host.
 pub(super) type Direction = (String, String);
 
-/// What faults do to links.
+/// The network links that are currently cut or stalled by faults.
 pub(super) struct Links {
     shared: Arc<Shared>,
     cut: BTreeMap<Direction, usize>,

@@ -1,5 +1,5 @@
-//! Partial partitions: the links of a datacenter are cut one by one, each direction by itself, so that whom a server reaches says
-//! nothing of whom the others reach.
+//! Generates partial network partitions. Each direction of each link in a datacenter is cut independently, so the
+//! servers have unrelated views of which peers are reachable.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Rotations of the root, and what befalls them: the leader falls after one of their steps, and an operator takes some of them back.
+//! Generates root rotations and the faults that disrupt them: the leader is killed after a rotation step, or the
+//! operator rolls the rotation back.
 
 use std::time::Duration;
 

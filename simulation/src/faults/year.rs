@@ -1,5 +1,6 @@
-//! What goes wrong in a year: the faults of a few minutes of another world, far apart, and a rotation each month or oftener. Nobody
-//! sleeps through it: time passes for everybody.
+//! Generates the fault plan of the one-year scenario. It spreads the faults of a few minutes of a normal run over the
+//! year, and rotates the root at least once a month. It omits the sleep faults that skip time, so every host runs
+//! through the whole year.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! What is committed stays (Raft thesis, section 3.6.2: a committed entry is in the logs of all later leaders, so nobody ever has
-//! another one in its place): every server commits the same entry at an index, and none deletes it from the end of its log.
+//! Invariant: committed entries never change. Every server commits the same entry at a given index, and no server
+//! truncates a committed entry from its log. Source: Raft thesis, section 3.6.2 (a committed entry is in the log of
+//! every later leader).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,6 @@ use crate::disk::DiskEvent;
 /// The invariant's name.
 const NAME: &str = "committed_immutable";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct CommittedImmutable {
     /// What was committed, by index.

@@ -1,5 +1,6 @@
-//! A committed entry is durable on a quorum of the membership in force, of both sets of a joint one (Raft thesis, sections 3.5 and
-//! 4.3). What counts is what each server has synced and so acknowledged, whatever has happened to its disk since.
+//! Invariant: a committed entry is durable on a quorum of the current membership, and on a quorum of both voter sets
+//! during joint consensus (Raft thesis, sections 3.5 and 4.3). An entry counts for a server once the server has synced
+//! and thereby acknowledged it, even if the disk is damaged later.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,6 @@ use super::{
 /// The invariant's name.
 const NAME: &str = "committed_on_quorum";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct CommittedOnQuorum {
     /// How far the commits of each reign were checked.

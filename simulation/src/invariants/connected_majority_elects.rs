@@ -1,6 +1,7 @@
-//! Servers that all reach each other and are a majority have a leader whom a majority reaches, whatever other links are cut (Raft thesis,
-//! section 6.2, on leaders without a majority; Jensen, Howard and Mortier, *Examining Raft's behaviour during partial network failures*,
-//! 2021). Asked only while nothing but cut links befalls them: then no election has an excuse.
+//! Invariant: if a majority of servers can all reach each other, there is a leader that a majority can reach,
+//! regardless of which other links are cut. It is checked only while cut links are the only active faults, because
+//! other faults can legitimately delay an election. Sources: Raft thesis, section 6.2, on leaders without a majority;
+//! Jensen, Howard and Mortier, *Examining Raft's behaviour during partial network failures*, 2021.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,7 +16,6 @@ const ASKED_EVERY: u64 = 32;
 /// speaks for as long: the second silence is over after thirteen.
 const ELECTIONS: u32 = 16;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct ConnectedMajorityElects {
     steps: u64,
@@ -71,10 +71,10 @@ impl ConnectedMajorityElects {
     }
 }
 
-/// Some of the voters: a bit each, in their order.
+/// A subset of the running voters, as a bit mask with one bit per voter.
 type Group = u32;
 
-/// The voters that run.
+/// The running voters and the network connectivity between them.
 struct Voters<'a> {
     all: Vec<(&'a String, &'a View)>,
     /// Whom each reaches and is reached by, itself too.

@@ -1,7 +1,8 @@
-//! Every CA certificate and server certificate that enters the log is of its profile (RFC 5280 section 4.2.1; X509-SVID section 4):
-//! CA bits, path lengths (a root has none, an issuer 0), key usages, the authority key identifier of its issuer, one subject and
-//! one key identifier for each CA. That the dates lie within the issuer's is `validity_nests` (RFC 5280 section 6.1, as TLS
-//! libraries read it). Leaves are examined when a client receives them.
+//! Invariant: every CA or server certificate in the Raft log matches its profile (RFC 5280 section 4.2.1; X509-SVID
+//! section 4). This covers the CA flag, path length (none for a root, 0 for an issuer), key usages and authority key
+//! identifier, and that each CA has its own subject and key identifier. The related `validity_nests` check requires a
+//! certificate's validity period to lie within its issuer's (RFC 5280 section 6.1, as TLS libraries interpret it). Leaf
+//! certificates are checked separately, when a client receives them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,6 @@ const NAME: &str = "constraints_hold";
 /// The name of what is said of dates.
 const NESTS: &str = "validity_nests";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct ConstraintsHold {
     /// The certificate of each subject and of each key identifier of a CA.

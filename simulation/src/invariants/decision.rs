@@ -1,5 +1,6 @@
-//! What intentions decide, worked out once more and in another way than the product does: of the four that may be about a pair the
-//! most exact one counts, destination before source (Consul's table of precedence).
+//! An independent reimplementation of intention evaluation, used to check carrack's decisions. Up to four intentions
+//! can match a pair of services. The most specific one wins, and an exact destination takes precedence over an exact
+//! source (Consul's precedence table).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use carrack_authority::{
     intention::{Effect, Party},
 };
 
-/// Every intention, by destination and source; `*` is every service.
+/// The allow or deny action of every intention, keyed by destination and source. `*` matches every service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decisions(BTreeMap<(String, String), bool>);
 

@@ -1,7 +1,8 @@
-//! What is denied, revoked or deleted is allowed no more: an answer is by what its server had applied at that moment, and an agent's by
-//! what the server that it follows had applied at most [`PROMPT_MICROS`] before, or [`SILENT_MICROS`] where a message may have been lost.
-//! An agent that follows none goes on with what it has; one that has started or slept answers nothing before a server has told it
-//! everything again. How far behind its primary and its leader a server is, is judged when the world rests.
+//! Invariant: denials, revocations and token deletions take effect promptly. A server's response must match the state
+//! that it had applied at that time. An agent's response may lag its server's state by at most [`PROMPT_MICROS`], or
+//! [`SILENT_MICROS`] if a message may have been lost. A disconnected agent keeps using its cache. After a restart or
+//! suspend, an agent must resync with a server before it responds. A server's own lag behind its leader and the primary
+//! datacenter is checked at the end of the run.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,7 +30,7 @@ const REMEMBERED_MICROS: u64 = 60_000_000;
 /// A revocation that is about to end may be forgotten by a clock that is ahead.
 const NEARLY_ENDED: std::time::Duration = std::time::Duration::from_secs(7200);
 
-/// What a server has applied, as far as it decides about connections and tokens.
+/// The part of a server's applied state that determines which connections and tokens are allowed.
 struct Known {
     decisions: Decisions,
     revoked: BTreeMap<Serial, Timestamp>,
@@ -38,7 +39,6 @@ struct Known {
     tokens: BTreeSet<AccessorId>,
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct DenyTakesEffect {
     /// Of each server, since when it knows what.

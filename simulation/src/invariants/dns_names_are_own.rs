@@ -1,6 +1,7 @@
-//! A DNS name is one service's. A leaf has names of its own service alone, and exactly those of its record; and no service gets a name
-//! that lives in a leaf of another one, unless an operator says that he means it (CVE-2022-25243, Vault: names were certified that the role
-//! did not have).
+//! Invariant: each DNS name belongs to one service. A certificate contains only its own service's names, and exactly
+//! the names in its issuance record. A service cannot get a name that is in another service's unexpired certificate,
+//! unless an operator explicitly forces it. See CVE-2022-25243, in which Vault issued certificates for names that the
+//! role did not allow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,6 @@ use crate::coverage::Mark;
 /// The invariant's name.
 const NAME: &str = "dns_names_are_own";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct DnsNamesAreOwn {
     /// The names of the recorded leaves that have some, by the digests of their certificates.

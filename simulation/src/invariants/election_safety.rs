@@ -1,6 +1,7 @@
-//! Election safety (Ongaro, *Consensus: Bridging Theory and Practice*, section 3.4): a leader was elected by a quorum, whose votes
-//! are durable. openraft orders leaders by term and id (its "advanced" leader ids), so that a second candidate with a higher id may
-//! follow in the same term; what holds for a term in the thesis holds here for a term with its leader.
+//! Invariant: election safety (Ongaro, *Consensus: Bridging Theory and Practice*, section 3.4). Every leader was
+//! elected by a quorum whose votes are durable. openraft orders leaders by term and node ID (its "advanced" leader
+//! IDs), so a candidate with a higher ID can succeed another leader in the same term. The thesis's guarantees for a
+//! term therefore apply here to a (term, leader) pair.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,6 @@ use super::{
 /// The invariant's name.
 const NAME: &str = "election_safety";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct ElectionSafety {
     /// Every reign that was seen, with the host that had it.

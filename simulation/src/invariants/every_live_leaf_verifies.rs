@@ -1,6 +1,7 @@
-//! Each leaf that lives verifies, with the chain that it was served with, against the bundle of every live server (X509-SVID section
-//! 5): by webpki with the product's own checks, and by a validator of our own. One leaf at a time, in turn; at the end a
-//! number of those that live.
+//! Invariant: every unexpired leaf certificate, with the chain that it was served with, verifies against the trust
+//! bundle of every running server (X509-SVID section 5). Verification uses both webpki with carrack's own checks and an
+//! independent validator. Certificates are checked one at a time during the run, and a sample of the unexpired ones is
+//! checked at the end.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,6 @@ const EVERY_MICROS: u64 = 2_000_000;
 /// The leaves that are looked at when the run ends.
 const LAST_MAX: usize = 50;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct EveryLiveLeafVerifies {
     next_at: u64,

@@ -1,5 +1,6 @@
-//! Every server that may come to lead can open what is sealed, the roots' keys first: each voter, of a joint configuration those of both sets,
-//! has a slot of it (the architecture's sealing: a server is promoted only after the keys were sealed to it).
+//! Invariant: every server that could become leader can decrypt the sealed secrets, in particular the root keys. Each
+//! secret must be sealed to every voter, including both voter sets during joint consensus. Source: docs/architecture.md
+//! (a server is promoted to voter only after the keys are sealed to it).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,6 @@ use super::{Invariant, Scene, view::View};
 /// The invariant's name.
 const NAME: &str = "every_voter_can_unseal";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct EveryVoterCanUnseal {
     /// What was checked last on each host: the voters and the revisions of what has something sealed.

@@ -1,6 +1,6 @@
-//! At most one root of a CA is active, and another one becomes active by a committed compare-and-set alone, which named the one
-//! before (the architecture's rotation; Consul's `CAServiceProvider` has the same rule in its state store). A secondary may hear of
-//! several activations at once.
+//! Invariant: each CA has at most one active root. The active root changes only through a committed compare-and-set
+//! that names the previous active root. A secondary datacenter may replicate several activations at once. Sources:
+//! docs/operations/rotation.md; Consul's `CAServiceProvider` has the same rule in its state store.
 
 use carrack_authority::{
     Command, Outcome, WatchKey,
@@ -14,7 +14,6 @@ use super::{Invariant, Scene, observations::Applied};
 /// The invariant's name.
 const NAME: &str = "exactly_one_active_root";
 
-/// See the module.
 pub(super) struct ExactlyOneActiveRoot;
 
 impl Invariant for ExactlyOneActiveRoot {
@@ -37,7 +36,7 @@ fn active<'a>(roots: impl Iterator<Item = &'a Root>) -> Vec<KeyId> {
     roots.filter(|root| root.phase == RootPhase::Active).map(|root| root.made.id).collect()
 }
 
-/// The one that was active before.
+/// The root that an activation command expects to replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Former {
     /// As the command names it.

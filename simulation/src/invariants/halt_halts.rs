@@ -1,8 +1,8 @@
-//! After a halt is committed nothing is recorded until it is lifted, and a client that asks after the operator has the answer gets
-//! nothing (the security page's emergency stop). A retry of what was recorded before is no new record. In a secondary the primary's halt
-//! holds from the entry on that tells of it; and what has not heard the primary for longer than `ca.halt_staleness_max`, and the time that
-//! an issuance may take, records no leaf. What was heard is of that time: a halt of [`LATE_MICROS`] before is in it. An issuer needs no
-//! bound: it is recorded in the primary before it is anywhere else (`secondary_is_honest`), and there in no halt.
+//! Invariant: no issuance is recorded during a halt, except for retries of earlier records. A request sent after the
+//! halt is acknowledged gets no certificate. In a secondary, the primary's halt applies from the entry that replicates
+//! it. A secondary stops recording leaves once it has had no contact with the primary for `ca.halt_staleness_max` plus
+//! the issuance timeout. Each contact must reflect all halts older than [`LATE_MICROS`]. Issuers need no staleness
+//! bound, because the primary records them first (`secondary_is_honest`) and never during a halt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,6 @@ const LATE_MICROS: u64 = 30_000_000;
 /// A secondary that hears of a halt so much later was cut off.
 const CUT_OFF_MICROS: u64 = 5_000_000;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct HaltHalts {
     datacenters: BTreeMap<usize, Datacenter>,
@@ -41,7 +40,7 @@ pub(super) struct HaltHalts {
     recorded: BTreeSet<Serial>,
 }
 
-/// What one datacenter has decided and heard.
+/// The halt state that one datacenter has committed or replicated from the primary.
 #[derive(Default)]
 struct Datacenter {
     is_halted: bool,
@@ -55,7 +54,7 @@ struct Datacenter {
     acknowledged_at: Option<u64>,
 }
 
-/// A moment by both clocks of the world.
+/// A point in time, as both elapsed simulation time and true wall-clock time.
 #[derive(Clone, Copy)]
 struct Moment {
     micros: u64,

@@ -1,12 +1,12 @@
-//! A server's numbers are in order: purged <= snapshot <= applied <= committed <= last (openraft's own invariant of its state;
-//! Raft thesis, sections 3.5 and 5.1): nothing is applied before it is committed, nothing is deleted that no snapshot has.
+//! Invariant: each server's log indexes satisfy purged <= snapshot <= applied <= committed <= last. An entry is
+//! therefore never applied before it is committed, and never purged before it is in a snapshot. Sources: openraft's own
+//! state invariant; Raft thesis, sections 3.5 and 5.1.
 
 use super::{Invariant, Scene, view::View};
 
 /// The invariant's name.
 const NAME: &str = "index_order";
 
-/// See the module.
 pub(super) struct IndexOrder;
 
 impl Invariant for IndexOrder {

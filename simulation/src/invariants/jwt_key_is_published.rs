@@ -1,5 +1,6 @@
-//! A JWT-SVID is signed by a key that every datacenter publishes: whoever reads it anywhere finds the key. A datacenter that has joined after
-//! the key was made reads the keys with everything else before it serves.
+//! Invariant: a JWT-SVID is signed only with a key that every datacenter publishes, so it can be verified in any
+//! datacenter. A datacenter that joins after the key was created is exempt, because it replicates all keys before it
+//! serves requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,6 @@ use crate::coverage::Mark;
 /// The invariant's name.
 const NAME: &str = "jwt_key_is_published";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct JwtKeyIsPublished {
     /// The datacenters that there were when a key was made.

@@ -1,6 +1,7 @@
-//! No private key leaves its owner's key store (NIST SP 800-57 part 1, section 6.2.2; the security page's first promise): every key
-//! that a server makes is known to the registry, and is searched for in whatever is written to a disk beside the key store, in
-//! every log entry and snapshot, in every answer that a client gets, and in all that servers say to each other inside of TLS.
+//! Invariant: a private key never leaves its owner's key store (NIST SP 800-57 part 1, section 6.2.2;
+//! docs/SECURITY.md). Every key that a server generates is registered. The check searches for these keys in all disk
+//! writes outside the key store, in log entries and snapshots, in responses to clients, and in the plaintext of all TLS
+//! traffic between servers.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,7 +15,6 @@ use crate::{crypto::registry::KeyRegistry, disk::DiskEvent, world::shared::Share
 /// The invariant's name.
 const NAME: &str = "keys_stay_home";
 
-/// See the module.
 pub(super) struct KeysStayHome {
     keys: KeyRegistry,
     /// The checksums and lengths of what was searched: servers write the same entries.

@@ -1,5 +1,5 @@
-//! Leader completeness (Raft thesis, section 3.6): when a server begins to lead, its log has every entry that was committed under
-//! former leaders, or a snapshot with it.
+//! Invariant: leader completeness (Raft thesis, section 3.6). When a server becomes leader, its log or snapshot
+//! contains every entry that was committed under earlier leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,6 @@ use super::{Invariant, Scene, stores::Reign, view::View};
 /// The invariant's name.
 const NAME: &str = "leader_completeness";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct LeaderCompleteness {
     /// The last entry that is known to be committed of each reign.

@@ -1,6 +1,7 @@
-//! The issuance log is complete: every leaf that a client received has exactly one record, no record is of two leaves, sequences
-//! have no gap, and the hash chain is the one that the commands give (the log's own format, `carrack_authority::issuance`; the idea
-//! is that of certificate transparency, RFC 9162 section 2).
+//! Invariant: the issuance log is complete. Every certificate that a client received has exactly one record, and no
+//! record covers two certificates. Sequence numbers have no gaps, and the hash chain matches the one computed from the
+//! committed commands. The format is defined in `carrack_authority::issuance`, and the idea comes from Certificate
+//! Transparency (RFC 9162 section 2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use super::{
 /// The invariant's name.
 const NAME: &str = "log_is_complete";
 
-/// A record.
+/// The fields of an issuance log record that this invariant checks.
 #[derive(Clone, Copy)]
 struct Record {
     sequence: u64,
@@ -28,7 +29,6 @@ struct Record {
     not_after: Timestamp,
 }
 
-/// See the module.
 pub(super) struct LogIsComplete {
     records: BTreeMap<Serial, Record>,
     received: BTreeMap<Serial, Digest>,

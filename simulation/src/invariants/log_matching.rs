@@ -1,5 +1,6 @@
-//! Log matching (Raft thesis, section 3.5): two logs that have an entry of the same term, leader and index have the same entry
-//! there, and the same before it. By induction it is enough that the entry just before has the same term and leader.
+//! Invariant: log matching (Raft thesis, section 3.5). If two logs contain an entry with the same term, leader and
+//! index, then that entry and all earlier entries are identical. By induction, it is enough to check that the preceding
+//! entry has the same term and leader.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +10,12 @@ use crate::disk::DiskEvent;
 /// The invariant's name.
 const NAME: &str = "log_matching";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct LogMatching {
     entries: BTreeMap<(u64, Reign), First>,
 }
 
-/// An entry as it was seen first.
+/// The first observed copy of a log entry, which later copies are compared with.
 struct First {
     host: String,
     checksum: u32,

@@ -1,9 +1,8 @@
-//! The log's time goes backwards by an operator's command alone, and never behind the true time then. While no lower median of a
-//! majority's clocks is ahead of the true time, neither is it (the leader's clock, `carrack_raft`), except by what is left of a jump that a
-//! wrong majority made: that only shrinks. A new leader takes its first stamp when it may not have applied
-//! the end of its log: that stamp may be before the last one, which the state then keeps, and is on an entry without commands. Every
-//! stamp of a command is as new as the log. How far stamps are behind the true time depends on how long an entry was on its way,
-//! and is not bounded here.
+//! Invariant: cluster time moves backwards only on an operator's command, and then not to before the true time. Cluster
+//! time is not ahead of the true time unless the lower median of some majority's clocks is ahead (see the leader clock
+//! in `carrack_raft`). The offset left by such a majority may only shrink. A command's timestamp is never older than
+//! the log's. Only a new leader's first entry, which has no commands, may be older, because the leader may not have
+//! applied its whole log yet. Lag behind the true time depends on commit latency and is not checked.
 
 use std::time::Duration;
 
@@ -33,7 +32,6 @@ const fn left_of(ahead: u64) -> u64 {
     if ahead > AHEAD_MS_MAX { ahead + ON_ITS_WAY_MS } else { 0 }
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct LogTimeMonotonic {
     last_wrong_at: Option<u64>,

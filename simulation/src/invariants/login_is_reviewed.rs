@@ -1,6 +1,7 @@
-//! A login by Kubernetes succeeds only when Kubernetes has reviewed the token for it, the token is for us, and its account stands; what it
-//! gives is what the rules say that choose the account (the holes of Vault's auth method: no audience was checked, and deleted accounts
-//! went on logging in).
+//! Invariant: a Kubernetes login succeeds only if Kubernetes reviewed the token for that login, the token's audience is
+//! carrack, and its service account still exists. The login grants exactly what the matching binding rules specify.
+//! This guards against two vulnerabilities of Vault's Kubernetes auth method: the audience was not checked, and deleted
+//! accounts could still log in.
 
 use super::{
     Invariant, Scene,
@@ -11,7 +12,6 @@ use crate::world::kubernetes::AUDIENCE;
 /// The invariant's name.
 const NAME: &str = "login_is_reviewed";
 
-/// See the module.
 pub(super) struct LoginIsReviewed;
 
 impl Invariant for LoginIsReviewed {

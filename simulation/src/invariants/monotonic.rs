@@ -1,5 +1,6 @@
-//! Terms, commits and what is applied never go backwards (Raft thesis, figure 3.1): within the life of a process none of them, over
-//! restarts those that are durable when they show, which are the term and the snapshot (a purge shows before it is synced).
+//! Invariant: a server's term, commit index and applied index never decrease while its process runs (Raft thesis,
+//! figure 3.1). Across restarts, only the term and the snapshot index are checked, because they are durable before they
+//! become visible. The purge index is visible before it is synced, so it may decrease after a restart.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,6 @@ use crate::disk::{DiskEvent, DiskFault};
 /// The invariant's name.
 const NAME: &str = "monotonic";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct Monotonic {
     last: BTreeMap<String, View>,

@@ -1,4 +1,5 @@
-//! The administrator of a namespace writes no token outside of it, including the built-in anonymous token.
+//! Invariant: a namespace administrator cannot modify any token outside that namespace, including the built-in
+//! anonymous token.
 
 use carrack_authority::{Command, Outcome};
 

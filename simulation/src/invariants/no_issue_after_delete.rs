@@ -1,9 +1,9 @@
-//! A token that was deleted or ended at an index entitles to no record after it, and one that is for some services to no others
-//! (Consul's ACL rules: a service identity is `service:write` on that name). Decided again here from the tokens' commands alone. A token in a
-//! namespace entitles to nothing in another one, and to nothing at all from the namespace's deletion on.
-//! In a secondary what counts is what it has followed of the primary (`secondary_is_honest` compares that with what the primary has).
-//! The bound: what it has not heard for longer than `acl.token_staleness_max`, and the time that an issuance may take, entitles to
-//! nothing; where that is not set, a deletion holds from when the secondary hears of it, as Consul's `extend-cache`.
+//! Invariant: a token authorizes no issuance after it expires, or after it or its namespace is deleted. It authorizes
+//! only its own services and namespace (in Consul's ACLs, a service identity is `service:write` on that name). The
+//! check recomputes permissions from the token commands. A secondary is checked against the tokens that it has
+//! replicated, which `secondary_is_honest` verifies. These authorize nothing once they are staler than
+//! `acl.token_staleness_max` plus the issuance timeout. If that is unset, a deletion applies when it is replicated, as
+//! with Consul's `extend-cache`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,6 @@ const NAME: &str = "no_issue_after_delete";
 /// A secondary that hears of a deletion so much later was cut off.
 const LATE_MICROS: u64 = 5_000_000;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct NoIssueAfterDelete {
     /// The tokens of each datacenter.
@@ -39,8 +38,8 @@ pub(super) struct NoIssueAfterDelete {
     deleted: BTreeMap<AccessorId, u64>,
 }
 
-/// The tokens of one datacenter: its own, and in a secondary those of the primary, which wait behind its own with the same public id or
-/// the same secret.
+/// The tokens that one datacenter knows: its own and, in a secondary, those replicated from the primary. A datacenter's
+/// own token shadows a replicated token with the same accessor ID or secret.
 #[derive(Default)]
 struct Tokens {
     /// The agents that may have certificates of their own.

@@ -1,5 +1,5 @@
-//! When everything has come to rest nothing has piled up: no reader waits any more but those that clients left waiting, and the log
-//! in memory is what snapshots let it be.
+//! Invariant: nothing has accumulated once the system is idle at the end of a run. The only remaining watchers belong
+//! to queries that clients left open, and the in-memory log is within the size that the snapshot settings allow.
 
 use super::{Invariant, Scene, view::View};
 use crate::scenario::Scenario;
@@ -12,7 +12,6 @@ const WATCHERS_MAX: usize = 128;
 /// The entries after a snapshot beyond its threshold: what is appended while it is written.
 const SLACK_ENTRIES: u64 = 2000;
 
-/// See the module.
 pub(super) struct NoQueueGrows;
 
 impl Invariant for NoQueueGrows {

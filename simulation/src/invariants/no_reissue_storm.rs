@@ -1,8 +1,8 @@
-//! Nothing is issued again and again: of an identity there are no more records than clients have asked for leaves, and a server gets
-//! at most three issuers under one root and three server certificates while the first of them lives (it renews twice in a life). An agent
-//! has at most three leaves of one identity and token recorded in the life of one, and one more for each of its starts, for each server
-//! that it has lost (what was recorded and never came is recorded again), for each issuer that it is told to leave, for each rotation, and
-//! for each time that the service's DNS names were changed.
+//! Invariant: certificates are not reissued in a loop. An identity has no more issuance records than client requests. A
+//! server has at most [`LIVING_MAX`] issuers per root, and as many server certificates, that are in the first third of
+//! their lifetime. An agent gets at most three leaves per identity and token within one leaf lifetime. It may get one
+//! more for each restart, lost server connection (the response may have been lost), issuer being phased out, root
+//! rotation, and change to the service's DNS names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,10 +31,9 @@ const AGENT_LEAVES_MAX: usize = 3;
 /// An agent whose clock is behind by more takes every leaf for one of the future, and keeps none.
 const BEHIND_MS: i64 = 30_000;
 
-/// A server, and the root of its issuers; `None`: its server certificates.
+/// A server and the root that signed its issuers. A root of `None` stands for the server's own TLS certificates.
 type Whose = (NodeId, Option<KeyId>);
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct NoReissueStorm {
     asked: BTreeMap<String, u64>,

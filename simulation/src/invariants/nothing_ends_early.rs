@@ -1,5 +1,6 @@
-//! While the log's time is more than a day ahead of the true time, nothing is deleted because its time is over: what clocks that were wrong
-//! take for ended is still in use. Until its upgrade is finished, a datacenter decides as the release did that knew nothing of clocks.
+//! Invariant: while cluster time is more than a day ahead of the true time, no leaf record or token is deleted as
+//! expired. They only appear expired because the clocks were wrong, and are still in use. A datacenter is exempt until
+//! its feature level supports clock checks, because it behaves like older releases until then.
 
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ const NAME: &str = "nothing_ends_early";
 /// What clocks may be wrong by without more than a warning; and what lies between two clocks that agree.
 const WRONG_MIN: Duration = Duration::from_secs(86_400 + 60);
 
-/// See the module.
 pub(super) struct NothingEndsEarly;
 
 impl Invariant for NothingEndsEarly {

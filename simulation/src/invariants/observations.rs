@@ -1,5 +1,6 @@
-//! What is told to the invariants: what servers apply and install, what clients ask and get. It is kept until the driver's next
-//! look, so that no invariant runs inside of a host.
+//! The events that are reported to the invariants: entries that servers apply, snapshots that they install, and client
+//! requests and responses. Events are queued until the simulation driver's next check, so invariants never run inside a
+//! simulated host.
 
 use std::sync::{
     Arc, Mutex, PoisonError,
@@ -28,7 +29,7 @@ use crate::{
 /// The bytes of a digest of an entry that are kept: two different entries have the same by chance in no run.
 pub const DIGEST_BYTES: usize = 16;
 
-/// An entry that a server applied.
+/// A log entry that a server applied, with the state before and after it.
 #[derive(Clone, Debug)]
 pub struct Applied {
     /// The server's host.
@@ -47,7 +48,7 @@ pub struct Applied {
     pub after: State,
 }
 
-/// A state that a server took from a snapshot.
+/// A state that a server loaded from a snapshot.
 #[derive(Clone, Debug)]
 pub struct Installed {
     /// The server's host.
@@ -60,7 +61,7 @@ pub struct Installed {
     pub is_start: bool,
 }
 
-/// A question about a connection between two services.
+/// A query about whether one service may connect to another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Question {
     /// Who reaches.
@@ -71,7 +72,7 @@ pub struct Question {
     pub serial: Option<Serial>,
 }
 
-/// A login by Kubernetes that succeeded.
+/// A successful login through the Kubernetes auth method.
 #[derive(Clone, Debug)]
 pub struct Login {
     /// The service account; the service that its rule gives has the same name.
@@ -84,7 +85,7 @@ pub struct Login {
     pub asked_at: u64,
 }
 
-/// What a client did or learnt.
+/// An action that a client performed, or a result that it received.
 #[derive(Clone, Debug)]
 pub enum Told {
     /// It got an answer.
@@ -232,7 +233,7 @@ impl Told {
     }
 }
 
-/// What a server says to another one inside of TLS, where a key may be in it.
+/// Plaintext that one server sent to another over TLS and that may contain a private key.
 #[derive(Clone, Debug)]
 pub struct Said {
     /// The server's host.
@@ -243,7 +244,7 @@ pub struct Said {
     pub bytes: Bytes,
 }
 
-/// Everything that is told.
+/// Any event that is reported to the invariants.
 #[derive(Clone, Debug)]
 pub enum Seen {
     /// See [`Applied`].
@@ -263,7 +264,7 @@ pub fn digest_of(commands: &Entry, outcomes: &[Outcome]) -> [u8; DIGEST_BYTES] {
     *hash.first_chunk().expect("the digest is longer")
 }
 
-/// Sees what one process of a server applies.
+/// An observer that reports the entries and snapshots that one server process applies.
 pub struct Observer {
     host: Arc<str>,
     shared: Arc<Shared>,

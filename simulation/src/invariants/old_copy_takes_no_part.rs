@@ -1,12 +1,11 @@
-//! A server that was started from an old copy of its disk leads nobody and learns nothing: what it acknowledged or voted would count for
-//! entries that it has forgotten.
+//! Invariant: a server that starts from an old copy of its disk never becomes leader or accepts new log entries.
+//! Otherwise, its votes and acknowledgements would be counted although it has lost entries that it acknowledged before.
 
 use super::{Invariant, Scene, view::View};
 
 /// The invariant's name.
 const NAME: &str = "old_copy_takes_no_part";
 
-/// See the module.
 pub(super) struct OldCopyTakesNoPart;
 
 impl Invariant for OldCopyTakesNoPart {

@@ -1,5 +1,6 @@
-//! While partners poll the trust bundle, a new root is published for three refresh intervals before it is activated.
-//! Source: docs/operations/rotation.md, "Federated trust domains", which also lists the exempt rotations.
+//! Invariant: while federated trust domains poll the trust bundle, a new root is published for three refresh intervals
+//! before it is activated. Source: docs/operations/rotation.md, "Federated trust domains", which also lists the exempt
+//! rotations.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ const NAME: &str = "partners_get_time";
 /// The leader estimates cluster time between entries, so its estimate can be slightly ahead of the next timestamp.
 const ESTIMATE_ERROR_MAX: Duration = Duration::from_secs(1);
 
-/// Tracks the prepared root of the primary.
+/// The invariant's state: the primary datacenter's prepared root, if any, and its publication time.
 #[derive(Default)]
 pub(super) struct PartnersGetTime(Option<Publication>);
 

@@ -1,12 +1,13 @@
-//! A second validator of paths, written from RFC 5280 section 6.1 on another parser than the product's: names chain, signatures and
-//! dates hold, every certificate above the leaf is a CA that may sign, path lengths leave room, those of the anchor too.
+//! An independent certificate path validator, written from RFC 5280 section 6.1 with a different X.509 parser than
+//! carrack uses. It checks name chaining, signatures, validity periods, that every certificate above the leaf is a CA
+//! that may sign certificates, and path length constraints, including the trust anchor's.
 
 use aws_lc_rs::signature;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::crypto::verifiers::once;
 
-/// Why there is no path, or none that holds.
+/// The reason why no valid certificate path exists.
 pub(super) type Refusal = String;
 
 /// Validates `chain`, the leaf first, up to one of the anchors, at so many seconds after 1970.

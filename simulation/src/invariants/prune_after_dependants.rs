@@ -1,6 +1,7 @@
-//! A root leaves a bundle only when no leaf under it lives, in any datacenter (the architecture's rotation, step 5), unless an operator
-//! has revoked it: whatever command takes it out, and whoever holds the leaf. And the primary prunes none under which another datacenter
-//! may still issue, whether it has done so or not: by its own log it goes on under it, with an issuer that has not ended.
+//! Invariant: a root is removed from a trust bundle only when no unexpired leaf chains to it in any datacenter, unless
+//! an operator revoked the root (docs/operations/rotation.md). This applies to every command that removes a root and to
+//! every holder of a leaf. The primary also never prunes a root under which another datacenter could still issue, that
+//! is, a root that is active there and has an unexpired issuer.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,6 @@ use super::{Invariant, Scene, observations::Applied};
 /// The invariant's name.
 const NAME: &str = "prune_after_dependants";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct PruneAfterDependants {
     /// The newest state of each datacenter that was decided.

@@ -1,6 +1,6 @@
-//! When issuing goes on under another root, every agent of the datacenter that answers has it in its bundle, by the committed word of its
-//! server, and every server that answers has an issuer under it (the architecture's rotation, steps 2 and 3). The first root of all is
-//! known to nobody before: there is no agent yet.
+//! Invariant: a new root is distributed before it is activated (docs/operations/rotation.md). At activation, every
+//! reachable server in the datacenter must have an issuer under the root, and must have committed an acknowledgement
+//! that its reachable agents have the root. The first root is exempt, because no agents exist yet.
 
 use carrack_authority::root::Ca;
 
@@ -9,7 +9,6 @@ use super::{Invariant, Scene, observations::Applied};
 /// The invariant's name.
 const NAME: &str = "published_before_used";
 
-/// See the module.
 pub(super) struct PublishedBeforeUsed;
 
 impl Invariant for PublishedBeforeUsed {

@@ -1,5 +1,6 @@
-//! What a client has received: the one identity that it asked for (X509-SVID section 2), for its own key, within its issuer's life
-//! (RFC 5280 section 4.1.2.5), with a chain that leads to the roots it was told, in order, complete and without a root.
+//! Validates a certificate that a client received. It must contain exactly the requested identity (X509-SVID section 2)
+//! and the client's key, and be valid only within its issuer's validity period (RFC 5280 section 4.1.2.5). Its chain
+//! must be complete, be in order, omit the root, and lead to one of the roots that the client was given.
 
 use carrack_authority::{
     id::KeyId,

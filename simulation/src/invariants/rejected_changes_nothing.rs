@@ -1,5 +1,5 @@
-//! A command that is rejected changes nothing: an entry of which every proposal was rejected leads to the state to which the same
-//! entry without proposals leads (time moves on, what has ended goes).
+//! Invariant: a rejected command does not change the state. An entry whose proposals were all rejected must produce the
+//! same state as that entry without proposals, which still advances time and removes expired records.
 
 use carrack_authority::{Entry, Outcome, State};
 
@@ -10,7 +10,6 @@ const NAME: &str = "rejected_changes_nothing";
 /// Of the entries that are rejected as a whole, one in so many is checked: a herd of them must not slow the run.
 const EVERY: u64 = 3;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct RejectedChangesNothing {
     rejected: u64,

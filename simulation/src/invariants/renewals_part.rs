@@ -1,5 +1,6 @@
-//! Leaves that were made together are renewed apart: each agent plans the renewal of a leaf at 45 to 55 % of its life, and those of one
-//! world are not all planned at the same part of it (a herd that comes back every half life would never end).
+//! Invariant: certificate renewals are jittered. Each agent schedules a renewal at 45 to 55 % of the certificate's
+//! lifetime, and the renewals in a run do not all use the same fraction. Without jitter, certificates that were issued
+//! together would cause a thundering herd every half lifetime.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
@@ -20,7 +21,6 @@ const ON_ITS_WAY_MAX: Duration = Duration::from_secs(30);
 /// So many leaves are planned at one part of their lives by chance in no batch of seeds: each part has one chance in a hundred.
 const LOCKSTEP_MIN: usize = 5;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct RenewalsPart {
     /// For how long the world had slept at the last step.

@@ -1,5 +1,5 @@
-//! From feature level 3, a root that was revoked or tainted is never prepared or activated again, whatever its provider offers.
-//! Source: docs/operations/rotation.md, "Banned root keys".
+//! Invariant: from feature level 3, a revoked or tainted root is never prepared or activated again, even if its CA
+//! provider offers it. Source: docs/operations/rotation.md, "Banned root keys".
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::world::PRIMARY;
 
 const NAME: &str = "revoked_root_stays_revoked";
 
-/// Keeps its own list of banned roots, from the commands and taints that it sees.
+/// The invariant's own set of banned roots, built from the commands and taints that it observes.
 #[derive(Default)]
 pub(super) struct RevokedRootStaysRevoked(BTreeSet<KeyId>);
 

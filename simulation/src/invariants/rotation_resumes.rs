@@ -1,6 +1,7 @@
-//! A rotation goes on whatever falls between two of its steps, and whoever leads then: one is under way at a time, it takes its steps
-//! in their order and each once, and it ends as the roots show it: finished, abandoned or rolled back. That each comes to an end is a
-//! matter of liveness: at rest none is under way, in no datacenter.
+//! Invariant: a root rotation continues correctly after a failure or leader change between any two steps. Only one
+//! rotation runs at a time, and it performs each step once and in order. Its reported result (finished, abandoned or
+//! rolled back) matches the state of the roots. As a liveness check, no datacenter may have a rotation in progress at
+//! the end of the run.
 
 use carrack_authority::{
     Command, Outcome, State,
@@ -15,7 +16,6 @@ use crate::world::PRIMARY;
 /// The invariant's name.
 const NAME: &str = "rotation_resumes";
 
-/// See the module.
 pub(super) struct RotationResumes;
 
 impl Invariant for RotationResumes {
@@ -77,7 +77,7 @@ const fn is_about_rotations(command: &Command) -> bool {
     )
 }
 
-/// What a state says of its rotation.
+/// The rotation progress and the roots in one version of the replicated state.
 #[derive(Clone, Debug, Default)]
 struct Seen {
     rotation: Option<Rotation>,

@@ -1,5 +1,6 @@
-//! Servers that have applied the same entries have the same state, whatever way they came there (Raft thesis, section 2.1: state
-//! machine replication). Compared by all records at every so many entries, after each snapshot, and at the end.
+//! Invariant: servers that have applied the same entries have the same state, whether they replayed the log or
+//! installed a snapshot (Raft thesis, section 2.1: state machine replication). All records are compared at a fixed
+//! interval of entries, after each snapshot, and at the end of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,6 @@ const NAME: &str = "same_index_same_state";
 /// almost all of their memory.
 const STATES_KEPT: usize = 4096;
 
-/// See the module.
 pub(super) struct SameIndexSameState {
     /// Every so many entries.
     every: u64,

@@ -1,6 +1,7 @@
-//! A secondary is honest (the architecture's federation): it has the primary's roots and no others, and none of their keys; each of its
-//! issuers is recorded in the primary before it is used; it records no leaf under an issuer that has ended; and what it has followed
-//! up to a revision is what the primary had at that revision, as far as it can read that.
+//! Invariant: a secondary datacenter faithfully replicates the primary (docs/architecture.md). It has only the
+//! primary's roots, and none of their private keys. Each of its issuers is recorded in the primary before it is used,
+//! and it records no leaf under an expired issuer. The data that it has replicated up to a revision equals the
+//! primary's data at that revision, excluding records that its feature level cannot read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,6 @@ const NAME: &str = "secondary_is_honest";
 /// The states of the primary that are kept to be compared with what secondaries have followed.
 const STATES_KEPT: usize = 4096;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct SecondaryIsHonest {
     /// The primary's state after each of its last entries.

@@ -1,6 +1,7 @@
-//! No secret of a token or of a join token is in clear on a disk, in an entry of the log or in a snapshot (Consul's ACL tokens are;
-//! ours are stored as digests, as OWASP's session guidance asks). A client learns a secret after it was logged, so that what is
-//! written is searched a while later, and all disks at the end.
+//! Invariant: the secrets of ACL tokens and join tokens never appear in plaintext on a disk, in a log entry or in a
+//! snapshot. Consul stores ACL token secrets in plaintext, but carrack stores digests, as OWASP's session guidance
+//! recommends. A client only receives a secret after its entry is written, so writes are searched after a delay, and
+//! all disks are searched at the end of the run.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,7 +21,6 @@ const NAME: &str = "secrets_hashed";
 /// How long after it was written something is searched: longer than any client waits for the answer with the secret.
 const SEARCHED_AFTER_MICROS: u64 = 30 * 1_000_000;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct SecretsHashed {
     secrets: KeyRegistry,

@@ -1,6 +1,7 @@
-//! Serial numbers are positive, at most 20 octets long and unique (RFC 5280 section 4.1.2.2), and have at least 64 random bits
-//! (CA/Browser Forum Baseline Requirements, section 7.1): of any two, neither the beginnings nor the ends are alike, and they are
-//! not near each other. Of all certificates, whoever issued them, over restarts and retries.
+//! Invariant: serial numbers are positive, unique and at most 20 octets long (RFC 5280 section 4.1.2.2), and have at
+//! least 64 random bits (CA/Browser Forum Baseline Requirements, section 7.1). To test randomness, no two serials may
+//! share a long prefix or suffix, or be numerically close. The check covers all certificates from all issuers, across
+//! restarts and retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,6 @@ const NAME: &str = "serials_unique";
 /// Two random serials of a run of some ten thousand have this many leading bits in common once in a hundred thousand runs.
 const ALIKE_BITS: u32 = 48;
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct SerialsUnique {
     certificates: BTreeMap<Serial, Digest>,

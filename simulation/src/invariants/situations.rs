@@ -1,4 +1,5 @@
-//! No invariant: sees the situations that a batch of seeds must hit where they are seen best, from outside of the servers.
+//! Records the coverage points that are easiest to detect from outside the servers. It uses the invariant hooks, but is
+//! not an invariant.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ use crate::{
     world::{PRIMARY, server::Phase},
 };
 
-/// See the module.
+/// An observer that records coverage points.
 #[derive(Default)]
 pub(super) struct Situations {
     first_leader: Option<u64>,

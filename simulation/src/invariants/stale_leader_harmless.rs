@@ -1,6 +1,6 @@
-//! A leader that was paused, or cut off, and was replaced meanwhile has no effect when it goes on: what a leader alone decides is
-//! decided by the one whose term it is, and accepted only while what it was derived from is as it was (the architecture's third rule of
-//! the house).
+//! Invariant: a deposed leader cannot change the state when it resumes after a pause or a partition. A leader-only
+//! command is accepted only from the leader of the entry's term, and only if the revision that the command was derived
+//! from is still current (docs/architecture.md).
 
 use carrack_authority::{Command, Outcome, State, id::Revision};
 
@@ -9,7 +9,6 @@ use super::{Invariant, Scene, observations::Applied};
 /// The invariant's name.
 const NAME: &str = "stale_leader_harmless";
 
-/// See the module.
 pub(super) struct StaleLeaderHarmless;
 
 impl Invariant for StaleLeaderHarmless {
@@ -41,7 +40,7 @@ impl Invariant for StaleLeaderHarmless {
     }
 }
 
-/// The revision of what a command is about.
+/// A function that returns the current revision of the record that a command modifies.
 type Read = fn(&Command, &State) -> Option<Revision>;
 
 /// What a leader's command was derived from, and how that is found in a state.

@@ -1,5 +1,6 @@
-//! The keys of the state machine (openraft's own simulation, invariant "state machine keys"): what a state says about itself fits
-//! the entries that it was made of. Its index is the entry's, no table was changed by a later entry, none loses its last change.
+//! Invariant: the state machine's index and table revisions are consistent with the applied entries. The state's index
+//! equals the index of the last applied entry. No table has a later revision than that entry, and no table's revision
+//! decreases. Source: the "state machine keys" invariant of openraft's own simulation.
 
 use carrack_authority::{WatchKey, root::Ca};
 
@@ -35,7 +36,6 @@ const TABLES: [WatchKey; 20] = [
     WatchKey::RevokedIssuers,
 ];
 
-/// See the module.
 pub(super) struct StateMachineKeys;
 
 impl Invariant for StateMachineKeys {

@@ -1,5 +1,6 @@
-//! State machine safety (Raft thesis, section 3.6.3): no two servers apply different entries at an index, and what an entry leads
-//! to is the same everywhere. The first server that applies an entry decides what the others are compared with.
+//! Invariant: state machine safety (Raft thesis, section 3.6.3). No two servers apply different entries at the same
+//! index, and an entry has the same outcomes on every server. The first server to apply an entry provides the reference
+//! for the others.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::world::shared::Shared;
 /// The invariant's name.
 const NAME: &str = "state_machine_safety";
 
-/// The digests of everything that was ever applied.
+/// The digest of every applied entry, by log index.
 #[derive(Default)]
 pub(super) struct Ledger {
     entries: BTreeMap<u64, [u8; DIGEST_BYTES]>,

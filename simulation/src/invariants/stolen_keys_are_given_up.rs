@@ -1,5 +1,7 @@
-//! When the leader is done with a server in other hands, no key that the datacenter had at that server's removal is active, about to be, or
-//! waits for a signature, and each such root in the bundle is on its way out. The keys are noted at the removal, not asked of the product.
+//! Invariant: when the leader finishes its response to a compromised server, every root key that the datacenter had at
+//! that server's removal is out of use. No such key is active, prepared or awaiting an external signature, and any such
+//! root still in the trust bundle is retired and marked as compromised. The check records the keys itself at the
+//! removal, instead of relying on carrack's own list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +18,6 @@ use crate::coverage::Mark;
 /// The invariant's name.
 const NAME: &str = "stolen_keys_are_given_up";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct StolenKeysAreGivenUp {
     /// Of a removal at the first feature level the product knows less, and the manual says so.

@@ -1,5 +1,5 @@
-//! The logs of all servers as their disks' journals tell them: what is written, what each server has promised to keep, the votes.
-//! Followed event by event; only after a crash is a disk read as a whole.
+//! Reconstructs each server's Raft log from its disk journal: the written entries, the entries that the server has
+//! acknowledged, and its votes. The model is updated incrementally, and a whole disk is read only after a crash.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,8 @@ use carrack_raft::engine::Slot;
 
 use crate::disk::{Disk, DiskEvent, DiskFault, DiskView};
 
-/// A term and its leader. Consensus orders leaders by both, so that a term may have two leaders, of which the later one counts.
+/// A term and its leader. openraft orders leaders by both values, so a term may have two leaders, and the later one
+/// wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reign {
     /// The term.
@@ -29,10 +30,10 @@ impl From<LogId> for Reign {
     }
 }
 
-/// The sets of voters of a membership.
+/// The voter sets of a Raft membership: one set, or two during joint consensus.
 pub type Voters = Arc<Vec<BTreeSet<u64>>>;
 
-/// An entry as it lies in a log.
+/// A summary of one entry in a server's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Logged {
     /// Under whom it was appended.
@@ -60,7 +61,7 @@ fn voters_of(membership: Membership) -> Voters {
     Arc::new(membership.voters)
 }
 
-/// What a server must keep, as it has told others that it has it.
+/// The entries and vote that a server has acknowledged to other servers and therefore must not lose.
 #[derive(Clone, Debug, Default)]
 pub struct Promise {
     /// The entries.
@@ -78,7 +79,7 @@ impl Promise {
     }
 }
 
-/// A change of the log that is not durable yet.
+/// A change to the Raft log that has not been synced yet.
 #[derive(Clone, Debug)]
 enum Change {
     Entry(u64, Reign),
@@ -86,7 +87,7 @@ enum Change {
     Purge(u64),
 }
 
-/// The log on one disk.
+/// A model of the Raft log on one disk.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     /// The server that it belongs to.
@@ -144,7 +145,7 @@ impl Store {
     }
 }
 
-/// Every store, and what every server that ever was has promised.
+/// The models of all Raft logs, and the acknowledged state of every current or former server.
 #[derive(Clone, Debug, Default)]
 pub struct Stores {
     by_host: BTreeMap<String, Store>,

@@ -1,4 +1,4 @@
-//! Made-up worlds, logs and servers for the tests of invariants.
+//! Synthetic simulation state, logs and servers for unit tests of the invariants.
 
 pub(super) mod roots;
 
@@ -35,7 +35,7 @@ use crate::{
     world::{PRIMARY, clock::WorldClock, shared::Shared},
 };
 
-/// A world without servers that an invariant can be tried in.
+/// A test fixture that runs an invariant without any real servers.
 pub(super) struct Trial {
     pub(super) shared: Shared,
     pub(super) stores: Stores,

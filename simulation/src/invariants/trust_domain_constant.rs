@@ -1,5 +1,5 @@
-//! The trust domain never changes, and every identity is under it (SPIFFE-ID section 2.1: it is the name of one security domain;
-//! X509-SVID section 4.1: a signing certificate is for one).
+//! Invariant: the trust domain never changes, and every identity belongs to it. Sources: SPIFFE-ID section 2.1 (a trust
+//! domain names one security domain); X509-SVID section 4.1 (a signing certificate belongs to one trust domain).
 
 use carrack_authority::{
     Command, Outcome,
@@ -14,7 +14,6 @@ use super::{
 /// The invariant's name.
 const NAME: &str = "trust_domain_constant";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct TrustDomainConstant {
     trust_domain: Option<TrustDomain>,

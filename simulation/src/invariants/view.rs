@@ -1,4 +1,4 @@
-//! How a running server stands, in the numbers that invariants compare.
+//! Captures the Raft status of a running server, for comparison by the invariants.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,7 +7,7 @@ use carrack_raft::{MembershipId, Replica, Role};
 
 use super::stores::{Stores, Voters};
 
-/// One server at one moment.
+/// The Raft status and replicated state of one server at one point in time.
 #[derive(Clone, Debug)]
 pub struct View {
     /// Which start of its process it is.

@@ -1,5 +1,6 @@
-//! A vote is never taken back, not even by a crash (Raft thesis, section 3.4): in the order of openraft's leader ids, which is by
-//! term and then by candidate, each durable vote is at least the one before, and a committed one stays committed.
+//! Invariant: a server never retracts a vote, even after a crash (Raft thesis, section 3.4). Each durable vote is
+//! greater than or equal to the previous one in openraft's leader ID order (by term, then by candidate). A committed
+//! vote stays committed.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,6 @@ use crate::disk::DiskEvent;
 /// The invariant's name.
 const NAME: &str = "vote_monotonic";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct VoteMonotonic {
     votes: BTreeMap<u64, Vote>,

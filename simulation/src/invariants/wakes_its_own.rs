@@ -1,6 +1,6 @@
-//! A write wakes those alone whom it is about: a blocking query about the intentions of a destination comes back with a newer index only
-//! if something of that destination, or of `*`, was written since. Destinations without intentions share the revision at which the last
-//! one lost its own.
+//! Invariant: a write wakes only the blocking queries that it affects. A blocking query on a destination's intentions
+//! returns a newer index only if an intention for that destination or for `*` has changed. Destinations without
+//! intentions are an exception: they share one revision, which advances when any destination loses its last intention.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,6 @@ use super::{
 const NAME: &str = "wakes_its_own";
 const ANY: &str = "*";
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct WakesItsOwn {
     /// The destinations that an entry wrote, and whether it left one without any.

@@ -1,10 +1,10 @@
-//! What an event of a disk has written, for the invariants that search it.
+//! Extracts the written bytes from a disk event, for the invariants that search them for secrets.
 
 use std::sync::Arc;
 
 use crate::disk::DiskEvent;
 
-/// Bytes on a disk.
+/// Bytes that were written to a disk, with a description of their location.
 #[derive(Clone, Debug)]
 pub(super) struct Written {
     /// Where.

@@ -1,5 +1,6 @@
-//! The client oracle: what one answer can prove wrong, at once. No phantom, no lost acknowledged write, no lost observed
-//! write, no backward read, no two winners of one compare-and-set. What needs many answers is for the linearizability check.
+//! The client oracle, which detects anomalies that a single response can prove: phantom values, lost acknowledged or
+//! observed writes, reads that go back in time, and two winners of one compare-and-set. Anomalies that involve many
+//! responses are left to the linearizability checker.
 
 mod register;
 
@@ -9,7 +10,7 @@ use register::{Known, Register};
 
 use super::history::{Action, Answer, Begun, Expected, Moment, Observed, Operation, Outcome, Revision, Value};
 
-/// What an operation has shown to be wrong.
+/// A kind of consistency anomaly that a single operation can reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anomaly {
     /// A value was found that nobody had written.
@@ -48,7 +49,7 @@ impl fmt::Display for Anomaly {
     }
 }
 
-/// An anomaly and what shows it.
+/// A consistency anomaly and the operations that prove it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{anomaly}: {shown_by}; against {against}")]
 pub struct Violation {
@@ -60,7 +61,7 @@ pub struct Violation {
     pub against: String,
 }
 
-/// What has been asked and answered, for every register.
+/// A checker that tracks the requests and responses for every register.
 #[derive(Clone, Debug, Default)]
 pub struct ClientOracle {
     registers: BTreeMap<Arc<str>, Register>,

@@ -1,5 +1,5 @@
-//! A register that is linearizable by construction, and clients with delays, refusals and time-outs: the histories on which
-//! the checkers are tested.
+//! Generates valid histories for testing the consistency checkers. It simulates a register that is linearizable by
+//! construction, and clients that experience delays, rejections and timeouts.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use super::history::{Action, Answer, Begun, Expected, History, Observed, Operation, Outcome, Revision, Value};
 use crate::random::{Seed, Stream};
 
-/// What a run is drawn from.
+/// The parameters for generating a history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) clients: usize,
@@ -21,7 +21,7 @@ pub(super) struct Shape {
     pub(super) has_revisions: bool,
 }
 
-/// What a client saw, in the order of events.
+/// The start or end of an operation, as observed by a client.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     Begin(Begun),

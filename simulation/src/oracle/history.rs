@@ -1,11 +1,13 @@
-//! Operations on registers as their clients saw them. What timed out is *unknown*: it may take effect later, or never.
+//! Histories of register operations, as observed by clients. An operation that timed out has an *unknown* outcome: it
+//! may take effect later, or never.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 /// The most operations of one run: the longest workload makes a tenth of it.
 const OPERATIONS_MAX: usize = 2_000_000;
 
-/// A point in a run. Two things at the same nanosecond are ordered as they happened in the one thread of the simulator.
+/// A point in time in a simulation run. Events in the same nanosecond are ordered as they occurred on the simulator's
+/// single thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
     /// Simulated nanoseconds since the run began.
@@ -21,7 +23,8 @@ impl fmt::Display for Moment {
     }
 }
 
-/// What a register holds. The workload writes each value at most once a key, retries included: so a value names its write.
+/// A register value. The workload writes each value at most once per key, even on retries, so a value identifies its
+/// write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Value(pub u64);
 
@@ -31,7 +34,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// The index under which a server has recorded a value. Zero is none.
+/// The index at which a server recorded a value. Zero means that there is no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision(pub u64);
 
@@ -41,7 +44,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// What a compare-and-set expects to find.
+/// The precondition of a compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Expected {
     /// No value.
@@ -62,7 +65,7 @@ impl fmt::Display for Expected {
     }
 }
 
-/// What a client asked for.
+/// The register operation that a client requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Sets the value, whatever is there.
@@ -109,7 +112,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// A value that a read found.
+/// A value that a read returned, with its revision if known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observed {
     /// The value.
@@ -118,7 +121,7 @@ pub struct Observed {
     pub revision: Option<Revision>,
 }
 
-/// What a server answered.
+/// A server's response to a register operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The write, the delete or the compare-and-set was done.
@@ -132,7 +135,7 @@ pub enum Answer {
     Conflict,
 }
 
-/// How an operation ended.
+/// The outcome of a register operation: completed, rejected or unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It was answered.
@@ -160,11 +163,11 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Names an operation of a history.
+/// The ID of an operation within a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OperationId(u64);
 
-/// An operation that has begun.
+/// A register operation that a client has started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Begun {
     /// Its name.
@@ -179,7 +182,7 @@ pub struct Begun {
     pub begin: Moment,
 }
 
-/// An operation that has ended.
+/// A finished register operation and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// What was asked, by whom and when.
@@ -204,7 +207,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// The operations of a run.
+/// All register operations of a simulation run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     open: BTreeMap<OperationId, Begun>,

@@ -1,6 +1,7 @@
-//! Whether what the clients of one register saw can have come from one copy of it: the search of Wing and Gong ("Testing and
-//! Verifying Concurrent Objects", 1993) with the memory of Lowe ("Testing for Linearizability", 2017). An unknown operation
-//! may take effect at any time after its begin, or never. Values are unique a key, see [`super::history::Value`].
+//! Checks whether the history of one register is linearizable. It uses the search algorithm of Wing and Gong ("Testing
+//! and Verifying Concurrent Objects", 1993) with Lowe's memoization ("Testing for Linearizability", 2017). An operation
+//! with an unknown outcome may take effect at any time after it starts, or never. Values are unique per key; see
+//! [`super::history::Value`].
 
 mod model;
 mod search;
@@ -19,7 +20,8 @@ pub const CONFIGURATIONS_MAX: usize = 400_000;
 /// The operations at the end of a long prefix that an explanation prints.
 const PREFIX_SHOWN: usize = 12;
 
-/// Why a key does not pass. Each is a defect: of the system, or of a workload whose histories cannot be checked.
+/// The reason why a key's history failed the check. Each is a bug, either in carrack or in a workload that produces
+/// histories that cannot be checked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// No order of the operations explains what was seen.
@@ -46,7 +48,7 @@ pub enum Failure {
     WrongAnswer(Box<Operation>),
 }
 
-/// How far a history of a register can be explained.
+/// The longest linearizable prefix of a register's history, and the operations that cannot follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
     /// The register.

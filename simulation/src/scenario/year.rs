@@ -1,6 +1,6 @@
-//! A year of a federation: three datacenters with five servers each, twelve rotations and more, four hundred generations of leaves, and
-//! now and then something that goes wrong. Its leaves live for an hour, so that it all passes in eight days; a step of the world is as
-//! long as ten of another one's.
+//! The one-year scenario: three datacenters of five servers each, at least twelve root rotations, 400 generations of
+//! leaf certificates, and occasional faults. Leaves have a TTL of one hour, which compresses the year into eight
+//! simulated days. Each simulation step is ten times as long as in a normal run.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! The lanes as SVG. Times are milliseconds in a group that is scaled to the page's width, so that a zoom is one number; text stands
-//! outside of it and is moved.
+//! Renders the timeline's lanes as SVG. Shapes use milliseconds as their x coordinate, inside a group that is scaled to
+//! the page width, so zooming changes a single number. Text is placed outside that group and is repositioned instead of
+//! scaled.
 
 use std::fmt::Write as _;
 
@@ -20,7 +21,7 @@ pub(super) const WIDTH: u64 = 1200;
 /// The distance of two numbers of seconds before it is zoomed, at least.
 const SECONDS_APART: u64 = 60;
 
-/// The SVG, and what stands beside it.
+/// The timeline's SVG and the lane labels next to it.
 #[derive(Debug, Default)]
 pub(super) struct Drawing {
     /// The SVG.

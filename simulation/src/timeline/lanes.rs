@@ -1,4 +1,4 @@
-//! From events to lanes: spans, ticks and bars, each of which knows its event.
+//! Converts trace events into timeline lanes of spans, ticks and bars. Each shape refers back to its event.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::trace::{Detail, Event, Kind, Life};
 
 const SECOND: u64 = 1_000_000;
 
-/// A lane of the page: rows of shapes under one name.
+/// A labeled horizontal section of the timeline, with one or more rows of shapes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Lane {
     pub(super) name: String,
@@ -17,7 +17,7 @@ pub(super) struct Lane {
     pub(super) shapes: Vec<Shape>,
 }
 
-/// Something in a lane.
+/// A shape in a timeline lane that represents one trace event.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) row: usize,
@@ -30,7 +30,7 @@ pub(super) struct Shape {
     pub(super) event: usize,
 }
 
-/// How it is drawn.
+/// The kind and time range of a timeline shape.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Form {
     /// From one time to another.
@@ -65,7 +65,7 @@ pub(super) fn lanes(events: &[&Event], ends_at: u64) -> Vec<Lane> {
     lanes
 }
 
-/// A fault from its begin to its end.
+/// A fault on the timeline, with its start and end times.
 struct Fault<'a> {
     event: usize,
     number: usize,

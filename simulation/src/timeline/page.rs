@@ -1,4 +1,4 @@
-//! The page around the drawing: what came of the seed, its scenario, and every event.
+//! Renders the HTML page around the timeline: the run's result, its scenario and the list of all events.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Tests of `timeline`.
+//! Tests for `timeline`.
 
 use carrack_raft::Role;
 

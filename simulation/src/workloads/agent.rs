@@ -1,5 +1,6 @@
-//! The workloads beside an agent: they ask it for leaves, roots and decisions, one by one, in blocking queries, and all at once when it
-//! has come back; and they judge what they get. They start and end with its host.
+//! Workloads that run on an agent's host and validate the agent's responses. They request certificates, roots and
+//! authorization decisions: individually, with blocking queries, and in a burst after the agent recovers. They start
+//! and stop with the host.
 
 mod leaves;
 pub(super) mod programs;
@@ -51,7 +52,7 @@ pub(crate) async fn beside_agent(shared: &Arc<Shared>, agent: &Arc<AgentHost>) {
     }
 }
 
-/// One line of work beside an agent.
+/// The context of one workload on an agent's host.
 pub(crate) struct Beside {
     pub(crate) shared: Arc<Shared>,
     pub(crate) agent: Arc<AgentHost>,

@@ -1,5 +1,6 @@
-//! An attacker on a host of his own. He has stolen leaves with their keys, used join tokens and deleted tokens; he makes up
-//! certificates, secrets and bodies. Whatever he tries must be refused.
+//! Simulates an attacker on a separate host. The attacker has stolen leaf certificates with their keys, used join
+//! tokens and deleted ACL tokens, and also forges certificates, secrets and request bodies. Every attempt must be
+//! rejected.
 
 mod blind;
 mod bodies;

@@ -1,4 +1,4 @@
-//! What clients have received and done, as far as invariants ask for it later.
+//! Records the clients' actions and the results that they received, for later checks by the invariants.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -24,7 +24,7 @@ use crate::{
     world::shared::Shared,
 };
 
-/// A leaf that a client has received.
+/// A leaf certificate that a client has received, with its key and chain.
 #[derive(Clone, Debug)]
 pub struct Leaf {
     /// The identity in it.
@@ -41,7 +41,7 @@ pub struct Leaf {
     pub(crate) not_after: Timestamp,
 }
 
-/// What the operator has set in the CA configuration.
+/// The CA configuration values that the operator has set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Configured {
     /// The value of each key; none: it is being set, or it is not known whether it was.
@@ -63,7 +63,7 @@ impl Configured {
     }
 }
 
-/// See the module.
+/// The shared record of the clients' actions and results in a simulation run.
 #[derive(Default)]
 pub(crate) struct Book {
     /// Whether every first server of every datacenter votes and issues.

@@ -1,6 +1,6 @@
-//! A second writer of the CA configuration, beside the operator: each has keys of its own, and both write the whole by compare-and-set. It
-//! takes its time between reading and writing. What it reads is what each of them wrote last: a writer that replaced the whole
-//! without having read that has lost it.
+//! Tests for lost updates to the CA configuration by writing it concurrently with the operator. Each writer changes its
+//! own keys and replaces the whole configuration with a compare-and-set. This workload pauses between its read and its
+//! write. Every read must contain the last values of both writers.
 
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use crate::{
 const KEY: &str = "CSRMaxConcurrent";
 const NAME: &str = "no_lost_write";
 
-/// What this workload has written, as far as it knows.
+/// This workload's last confirmed write, and its writes with unknown outcomes.
 #[derive(Default)]
 struct Written {
     /// What it has read last or written since.

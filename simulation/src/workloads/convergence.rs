@@ -1,4 +1,4 @@
-//! Whether secondaries have the tables of the primary, record by record.
+//! Compares each secondary datacenter's replicated tables with the primary's, record by record.
 
 use std::collections::BTreeMap;
 

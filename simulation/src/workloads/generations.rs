@@ -1,6 +1,7 @@
-//! Which root came after which, and since which revision of each datacenter it is in the bundle. The bridge is one generation deep: a
-//! verifier without an agent holds through one rotation after it has fetched its bundle, and through no second one. A root without a
-//! bridge is good where it is in the bundle. A compromised root leaves it before its leaves have ended.
+//! Tracks the order of roots and the revision at which each root entered each datacenter's trust bundle. Cross-signing
+//! covers one generation, so a verifier that does not refresh its bundle keeps working through one rotation but not
+//! two. A root that is not cross-signed is trusted only by verifiers whose bundle contains it. A compromised root is
+//! removed from the bundle before its leaves expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ use carrack_authority::{
 
 use crate::world::PRIMARY;
 
-/// See the module.
+/// The history of the CA roots in a simulation run.
 #[derive(Debug, Default)]
 pub(crate) struct Generations {
     published: BTreeMap<(usize, KeyId), Revision>,

@@ -1,5 +1,6 @@
-//! One TLS 1.3 handshake between two workloads, in memory: each shows what it was served, and verifies the other with the bundle
-//! that it has and with the rules of X509-SVID section 5. Real TLS, so that a leaf that no peer accepts cannot hide.
+//! Performs an in-memory TLS 1.3 handshake between two workloads. Each side presents the chain that it was served, and
+//! verifies its peer with its own trust bundle according to X509-SVID section 5. Using real TLS detects certificates
+//! that no peer would accept.
 
 use std::{fmt, sync::Arc};
 
@@ -29,7 +30,7 @@ use crate::crypto::verifiers::provider;
 /// The most flights that a handshake takes: TLS 1.3 needs three, a retry of the key share two more.
 const FLIGHTS_MAX: usize = 8;
 
-/// The key of a leaf. It signs, and prints nothing of itself.
+/// The private key of a leaf certificate. Its `Debug` output contains no key material.
 #[derive(Clone)]
 pub(crate) struct LeafKey(pub(crate) Arc<dyn Signer>);
 
@@ -39,7 +40,7 @@ impl fmt::Debug for LeafKey {
     }
 }
 
-/// What one end of a connection has.
+/// The key, certificate chain and trust bundle of one side of a handshake.
 pub(crate) struct End<'a> {
     /// Its key.
     pub(crate) key: &'a LeafKey,
@@ -49,7 +50,7 @@ pub(crate) struct End<'a> {
     pub(crate) bundle: Arc<[Der]>,
 }
 
-/// Which end gave up, and why.
+/// A handshake failure: which side aborted, and the reason.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failed {
     /// The opening end.
@@ -164,14 +165,14 @@ impl rustls::sign::Signer for Signing {
     }
 }
 
-/// Verifies the other end as a workload does.
+/// A certificate verifier that checks the peer as a workload would.
 #[derive(Debug)]
 struct Verifier {
     bundle: Arc<[Der]>,
     trust_domain: TrustDomain,
 }
 
-/// A peer's certificate is refused.
+/// The reason why a peer's certificate was rejected.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(transparent)]

@@ -1,5 +1,5 @@
-//! Intentions and revocations are written, and watched. Each pair of services has one writer: what a consistent read finds is what it
-//! has written last, or something whose outcome it does not know (`no_lost_write`).
+//! Writes and watches intentions and revocations. Each pair of services has a single writer. A consistent read must
+//! return that writer's last write, or a write whose outcome is unknown (`no_lost_write`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::{
     world::{PRIMARY, datacenter_name},
 };
 
-/// Source and destination.
+/// A source service and a destination service.
 type Pair = (String, String);
 
 /// The pairs that questions are about most.
@@ -54,7 +54,7 @@ fn own_pairs(worker: &Worker) -> Vec<Pair> {
     own.map(|(_, pair)| pair).collect()
 }
 
-/// What a pair may have now: the descriptions of rows; none: no row.
+/// The descriptions that a service pair's intention may currently have. `None` means that the intention may be absent.
 #[derive(Default)]
 struct Possible(BTreeSet<Option<String>>);
 

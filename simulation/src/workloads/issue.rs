@@ -1,5 +1,5 @@
-//! Issuing and renewing: every identity has holders that ask for leaves, with keys of their own; what they get is examined at once.
-//! Now and then a request is one that must never be signed.
+//! Requests and renews leaf certificates. Each identity has clients that request certificates with their own keys and
+//! validate each result immediately. Occasionally a client sends an invalid request that must never be signed.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -48,7 +48,7 @@ pub(super) async fn run(mut worker: Worker) {
     }
 }
 
-/// Holds the keys of this client's leaves.
+/// The private keys of one client's leaf certificates.
 struct Holder {
     keys: SeededKeyMaker,
     signers: BTreeMap<String, Arc<dyn Signer>>,
@@ -118,7 +118,7 @@ impl Holder {
     }
 }
 
-/// A leaf that is asked for.
+/// An in-flight request to a server for a leaf certificate.
 pub(super) struct Asked {
     datacenter: usize,
     signer: Arc<dyn Signer>,

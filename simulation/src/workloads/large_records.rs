@@ -1,5 +1,6 @@
-//! Policies, roles and tokens as large as a request may be, more of them than one envelope holds: they go through snapshots, transfers and
-//! restarts like all others. A server that cannot write them down breaks `accepted_fits_a_snapshot`.
+//! Creates policies, roles and tokens of the maximum request size, and more of them than fit in one storage envelope.
+//! They must survive snapshots, snapshot transfers and restarts like any other record. A server that cannot persist
+//! them violates `accepted_fits_a_snapshot`.
 
 use carrack_authority::acl::policy::RULES_BYTES_MAX;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! DNS names of services: they are given, taken away and taken over, and leaves are asked for with names that are perhaps another's.
+//! Assigns DNS names to services, removes them and transfers them between services. It also requests certificates with
+//! names that may belong to another service.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,5 +1,6 @@
-//! The operator: forms the datacenters, adds and removes servers, joins again those that lost their data, hands leadership over,
-//! takes snapshots, halts. At the end he proves that every datacenter reads and writes.
+//! The simulated operator. It bootstraps the datacenters, adds and removes servers, rejoins servers that lost their
+//! data, transfers leadership, takes snapshots and halts issuance. At the end of the run, it checks that every
+//! datacenter can serve reads and writes.
 
 mod life;
 mod theft;

@@ -1,5 +1,6 @@
-//! The mesh prober: live leaves shake hands, each end with the bundle that its host has fetched some time ago. Between two leaves
-//! that have not expired no handshake may fail (`no_failed_handshake`), but where a bundle has missed two rotations.
+//! The mesh prober, which performs TLS handshakes between unexpired leaf certificates. Each side uses the trust bundle
+//! that its host last fetched, which may be stale. No handshake may fail (`no_failed_handshake`) unless a bundle has
+//! missed two rotations.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,7 +33,7 @@ const HANDSHAKES_MAX: usize = 8;
 /// How old a bundle may be that a workload uses: whoever was cut off for longer must fetch it first.
 const BUNDLE_AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// The roots that a client's host trusts.
+/// The trust bundle that a client's host last fetched.
 #[derive(Clone, Debug)]
 pub(crate) struct Bundle {
     /// The roots.
@@ -144,7 +145,7 @@ fn probe(worker: &mut Worker) {
     }
 }
 
-/// A leaf that can be used, with its host's bundle.
+/// A usable leaf certificate and the trust bundle of its host.
 struct Holding {
     leaf: Leaf,
     bundle: Bundle,

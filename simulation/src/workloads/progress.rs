@@ -1,4 +1,5 @@
-//! How far a world has come: formed, alive after its faults, at rest.
+//! Detects the milestones of a simulation run: the cluster has formed, has recovered from its faults, and has become
+//! idle.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Whether a connection may be, asked of servers and agents. What intentions decide is judged by `deny_takes_effect`; what must never be
-//! allowed whatever they say (`default_deny`) is judged here.
+//! Sends connection authorization requests to servers and agents. `deny_takes_effect` checks the decisions that depend
+//! on intentions. This module checks the requests that must be denied regardless of intentions (`default_deny`).
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ pub(super) async fn of_agent(mut beside: Beside) {
     }
 }
 
-/// A question on its way.
+/// An in-flight connection authorization request.
 pub(super) struct Asked {
     /// What is asked, in words.
     what: String,

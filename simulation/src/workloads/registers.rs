@@ -1,5 +1,6 @@
-//! Registers: policies with one changing description. Clients set, compare-and-set, delete and read them, over HTTP and inside of
-//! servers; the client oracle looks at every answer, and the whole history must be linearizable.
+//! The register workload, which uses the description of an ACL policy as a register. Clients write, compare-and-set,
+//! delete and read registers, both over HTTP and from inside server processes. The client oracle checks every response,
+//! and the whole history must be linearizable.
 
 use std::sync::Arc;
 

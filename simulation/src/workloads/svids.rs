@@ -1,4 +1,5 @@
-//! JWT-SVIDs are asked for, of any server of the datacenter. Whether its key may sign, `jwt_key_is_published` judges.
+//! Requests JWT-SVIDs from random servers in the datacenter. `jwt_key_is_published` checks that the signing key was
+//! allowed to sign.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Value, json};

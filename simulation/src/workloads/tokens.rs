@@ -1,4 +1,4 @@
-//! Tokens that are made, used and deleted: a deleted one entitles to nothing from the moment that its deletion was answered.
+//! Creates, uses and deletes ACL tokens. A token must authorize nothing once its deletion has been acknowledged.
 
 mod local;
 mod logins;

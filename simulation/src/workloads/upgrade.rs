@@ -1,4 +1,4 @@
-//! An upgrade as operators do it: each server gets the newer release and is started again, and at last the feature level is raised.
+//! Performs a rolling upgrade: it restarts each server with the newer release, and then raises the feature level.
 
 use carrack_authority::id::FeatureLevel;
 use tokio::time::sleep;

@@ -1,4 +1,5 @@
-//! Blocking queries: a watcher follows the roots and the issuance log, and never sees an index go backwards on one server.
+//! Watches the roots and the issuance log with blocking queries, and checks that the index from any one server never
+//! decreases.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ pub(super) async fn run(mut worker: Worker) {
     }
 }
 
-/// The newest index of each server, and the newest of a consistent read of any.
+/// The latest index returned by each server, and the latest index returned by any consistent read.
 #[derive(Default)]
 struct Seen {
     by_host: BTreeMap<(String, u32), u64>,

@@ -1,4 +1,5 @@
-//! A simulated agent: its disk and its clock, which outlive its processes, the software of its host, and what the world sees of it.
+//! A simulated agent host. It owns the disk and clock, which survive restarts, runs the agent process, and exposes the
+//! agent's state to the simulator.
 
 use std::{
     path::PathBuf,
@@ -45,7 +46,7 @@ pub const HTTP_PORT: u16 = 8500;
 /// Where an agent gives the programs of its host their identity.
 pub const SOCKET: &str = "/simulated/agent.sock";
 
-/// An agent that may run.
+/// The host of a simulated agent, whether or not the agent is running.
 pub struct AgentHost {
     /// The number of its datacenter.
     pub datacenter: usize,
@@ -62,7 +63,7 @@ pub struct AgentHost {
     process: Mutex<Process>,
 }
 
-/// What an agent's process is doing.
+/// The state of an agent's process.
 #[derive(Default)]
 struct Process {
     token: Option<AgentTokenText>,
@@ -86,7 +87,7 @@ struct Process {
     disturbed_at: u64,
 }
 
-/// What a running agent knows.
+/// Handles to the caches of a running agent.
 #[derive(Clone)]
 pub struct Knows {
     /// The bundle, tokens and intentions.
@@ -95,7 +96,7 @@ pub struct Knows {
     pub leaves: Arc<LeafCache>,
 }
 
-/// Which server an agent says that it follows.
+/// The current and previous server connections of an agent, as reported by the agent.
 #[derive(Clone, Debug, Default)]
 struct Following {
     connection: Option<Connection>,
@@ -104,7 +105,7 @@ struct Following {
     connections: u32,
 }
 
-/// A server that an agent follows, as it says itself.
+/// An agent's connection to a server, as reported by the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connection {
     /// The server's host.

@@ -1,4 +1,4 @@
-//! Time in a world: the true time, and each host's wall clock, which drifts and steps.
+//! Simulated time: the true time of the run, and each host's wall clock, which can drift and jump.
 
 use std::{
     sync::{
@@ -14,7 +14,7 @@ use carrack_raft::ports::WallClock;
 /// The true time at which every world begins: 2026-01-01 00:00:00 UTC, in milliseconds.
 pub const BEGIN: Timestamp = Timestamp(1_767_225_600_000);
 
-/// The world's time. Clones share it.
+/// The true time of a simulation run. Clones share the same clock.
 #[derive(Clone, Debug, Default)]
 pub struct WorldClock {
     elapsed_micros: Arc<AtomicU64>,
@@ -50,7 +50,7 @@ impl WorldClock {
     }
 }
 
-/// A host's wall clock.
+/// A host's wall clock, which may differ from the true time.
 #[derive(Clone, Debug)]
 pub struct HostClock {
     world: WorldClock,

@@ -1,4 +1,4 @@
-//! The place of a simulated server's data: its disk, which outlives its processes.
+//! The data directory of a simulated server, stored on a simulated disk that survives restarts.
 
 use std::{io, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! What a run came to.
+//! Builds the report at the end of a simulation run.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::shared::{Counts, Shared, Violation};
 use crate::{coverage::Mark, trace::LAST_EVENTS};
 
-/// What a run came to, as the process of one seed tells it to the runner.
+/// The result of a simulation run, which the seed's child process sends to the runner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     /// The seed.

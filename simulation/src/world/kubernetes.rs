@@ -1,6 +1,6 @@
-//! The Kubernetes cluster beside each datacenter, as logins know it. Its API server is slow, fails, is of a release that confirms no
-//! audience, answers for somebody else, and vouches for a while for tokens whose account is gone: as the real one, which remembers its
-//! reviews for ten seconds.
+//! A simulated Kubernetes cluster for each datacenter, used by logins. Its API server can be slow, fail, act like an
+//! older version that does not confirm audiences, or return the wrong identity. Like the real API server, which caches
+//! token reviews for ten seconds, it also briefly accepts the tokens of deleted accounts.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ const ADDRESS: &str = "https://kubernetes-";
 /// For how long a review is remembered.
 const REMEMBERED_MICROS: u64 = 10_000_000;
 
-/// A token that the cluster has signed.
+/// A service account token that the simulated cluster has signed.
 #[derive(Clone, Debug)]
 struct Signed {
     account: String,
@@ -46,7 +46,7 @@ struct Cluster {
     reviewed: BTreeMap<String, u64>,
 }
 
-/// What an API server does with a request.
+/// The way the simulated API server handles a request: correctly, or with one of several faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mood {
     Well,
@@ -56,7 +56,7 @@ enum Mood {
     TakesThemForAnother,
 }
 
-/// Who has shown a token, as the cluster knows it.
+/// The simulated cluster's ground truth about a service account token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Truth {
     /// The account's uid.
@@ -69,7 +69,7 @@ pub struct Truth {
     pub reviewed_at: Option<u64>,
 }
 
-/// The clusters of a world, by datacenter.
+/// The simulated Kubernetes clusters of a run, by datacenter.
 pub struct Kubernetes(Mutex<(BTreeMap<usize, Cluster>, Stream)>);
 
 impl Kubernetes {
@@ -193,7 +193,7 @@ fn user(account: &str) -> String {
     format!("system:serviceaccount:{NAMESPACE}:{account}")
 }
 
-/// The way of one server to the API servers.
+/// One carrack server's access to the simulated Kubernetes API servers.
 pub(super) struct SimulatedApiServers(pub(super) Arc<Shared>);
 
 impl ApiServers for SimulatedApiServers {

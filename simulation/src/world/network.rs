@@ -1,4 +1,5 @@
-//! The network port on turmoil: hosts are known by their names, links lose, delay and break.
+//! Implements carrack's network traits on turmoil. Hosts are addressed by name, and links can drop packets, delay them
+//! or be cut.
 
 use std::{
     io,
@@ -27,7 +28,7 @@ pub fn delay_server_links(sim: &turmoil::Sim<'static>, shared: &Shared) {
     }
 }
 
-/// The network of whichever host uses it.
+/// The simulated network, as seen from the calling host.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimulatedNetwork;
 
@@ -58,7 +59,7 @@ impl Listen for Port {
     }
 }
 
-/// The same network for proxies. Turmoil has neither `SO_LINGER` nor keep-alive.
+/// The simulated network for proxies. Turmoil supports neither `SO_LINGER` nor TCP keep-alive.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimulatedRelayNetwork;
 

@@ -1,4 +1,4 @@
-//! Who leads, as each server sees it: noted when it changes.
+//! Tracks each server's Raft role and term, and records changes in the trace.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use carrack_raft::Role;
 use super::shared::Shared;
 use crate::trace::{Detail, Kind};
 
-/// The last role and term of each running server.
+/// The last observed Raft role and term of each running server.
 #[derive(Default)]
 pub(super) struct Roles(BTreeMap<String, (Role, u64)>);
 

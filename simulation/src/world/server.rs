@@ -1,4 +1,4 @@
-//! A simulated server: its disk and its clock, which outlive its processes, and the software of its host.
+//! A simulated server host. It owns the disk and clock, which survive restarts, and runs the server process.
 
 use std::{
     path::Path,
@@ -56,7 +56,7 @@ use crate::{
     trace::{Detail, Kind, Life},
 };
 
-/// A server that may run.
+/// The host of a simulated server, whether or not the server is running.
 pub struct Server {
     /// The number of its datacenter.
     pub datacenter: usize,
@@ -74,7 +74,7 @@ pub struct Server {
     process: Mutex<Process>,
 }
 
-/// What a server's process is doing.
+/// The state of a server's process.
 #[derive(Default)]
 struct Process {
     first_start: Option<FirstStart>,
@@ -87,7 +87,7 @@ struct Process {
     standing: Standing,
 }
 
-/// What the world knows of a server, whether it runs or not.
+/// The simulator's record of a server's membership, disk damage and installed release, kept across restarts.
 #[derive(Clone, Copy, Debug, Default)]
 struct Standing {
     /// The operator has made it a member and has not removed it.
@@ -108,7 +108,7 @@ struct Standing {
     release: Option<FeatureLevel>,
 }
 
-/// How a server begins that has no data yet.
+/// The way a server with an empty data directory starts: by bootstrapping a datacenter or by joining one.
 #[derive(Clone, Debug)]
 enum FirstStart {
     Bootstrap,
@@ -116,7 +116,7 @@ enum FirstStart {
     Join(JoinTokenText),
 }
 
-/// Something to be done inside of a server's process.
+/// A task to run inside a server's process.
 type Work = Box<dyn FnOnce(Arc<Context>) -> BoxFuture<'static, ()> + Send>;
 
 /// How an operation that a fault hits says so.
@@ -129,7 +129,7 @@ const NOT_ENCODED: &str = "cannot be encoded";
 /// The most work that waits to be done inside of one server.
 const WORK_MAX: usize = 256;
 
-/// Where a process is in its life.
+/// The lifecycle state of a simulated process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
     /// There is none.
@@ -505,7 +505,8 @@ fn taps(host: &str, shared: &Arc<Shared>, keys: KeyRegistry) -> Taps {
     })
 }
 
-/// Work beside the async tasks is a task like any other here: it only ever waits for channels and for the disk.
+/// A `Workers` implementation that runs background work as ordinary async tasks. This is safe in the simulator because
+/// the work only waits for channels and the simulated disk.
 struct TaskWorkers;
 
 impl Workers for TaskWorkers {

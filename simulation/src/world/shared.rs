@@ -1,4 +1,4 @@
-//! What the driver, the hosts and the checks of one world share.
+//! The state that the driver, hosts and invariants of one simulation run share.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -34,7 +34,7 @@ const VIOLATIONS_MAX: usize = 16;
 /// How long after clocks were set right a leaf may still be dated by what they showed.
 const FORGOTTEN_MICROS: u64 = 60 * 1_000_000;
 
-/// An invariant that does not hold.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Violation {
     /// The invariant's name.
@@ -43,7 +43,7 @@ pub struct Violation {
     pub text: String,
 }
 
-/// What a host asks of the driver, which alone may start and end hosts.
+/// A request from a host to the simulation driver, which is the only component that can start and stop hosts.
 #[derive(Clone, Debug)]
 pub enum Order {
     /// Starts the process of a server or an agent.
@@ -54,7 +54,7 @@ pub enum Order {
     Wipe(String),
 }
 
-/// What a leader is killed after.
+/// A trigger that kills the leader after it commits a given step.
 #[derive(Default)]
 struct Trap {
     /// In which datacenter, and what.
@@ -62,7 +62,7 @@ struct Trap {
     trapped: Option<String>,
 }
 
-/// Where a world is in its life.
+/// The current stage of a simulation run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Stage {
@@ -76,7 +76,7 @@ pub enum Stage {
     Resting = 3,
 }
 
-/// Something that the operator is to do.
+/// A task for the simulated operator.
 #[derive(Clone, Debug)]
 pub enum Job {
     /// What the plan says, in the datacenter with this number.
@@ -87,7 +87,7 @@ pub enum Job {
     Rejoin(String),
 }
 
-/// What is counted in a run.
+/// The counters of a simulation run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Counts {
     /// Faults that began, by class.
@@ -116,7 +116,7 @@ impl Counts {
     }
 }
 
-/// See the module.
+/// The state that the driver, hosts and invariants of one simulation run share.
 pub struct Shared {
     /// Where all randomness comes from.
     pub seed: Seed,

@@ -1,4 +1,5 @@
-//! The sockets within a simulated host: connections in memory, made by whomever the world says. Who listens is gone with its process.
+//! Simulated Unix sockets within one host. Connections are in memory, and the simulator chooses each caller's
+//! credentials. A listener is closed when its process exits.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ const WAITING_MAX: usize = 64;
 
 type Accepted = (BoxedStream, Caller);
 
-/// The sockets of one host, as one of its programs sees them.
+/// The Unix sockets of one host, as seen by one program on that host.
 #[derive(Clone)]
 pub struct HostSockets {
     opened: Arc<Mutex<BTreeMap<PathBuf, mpsc::Sender<Accepted>>>>,

@@ -1,6 +1,7 @@
-//! Stops the machine's monotonic clock for the thread of a simulated world. Libraries read that clock past tokio: h2 forgets a reset stream
-//! after one real second and then answers its late frames differently, so the speed of the machine would decide a trace.
-//! A program that links this crate takes `clock_gettime` from here instead of the C library. On other systems than Linux the clock runs on.
+//! Freezes the system's monotonic clock for the thread that executes a simulation run. Some libraries read that clock
+//! directly instead of through tokio. For example, h2 forgets a reset stream after one real second and then handles its
+//! late frames differently, which would make traces depend on the machine's speed. A program that links this crate uses
+//! its `clock_gettime` instead of the C library's. The clock is frozen only on Linux.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! Tests of `crypto::keys` with `crypto::registry`.
+//! Tests for `crypto::keys` and `crypto::registry`.
 
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1, ECDSA_P384_SHA384_ASN1, ED25519, ParsedPublicKey, RSA_PKCS1_2048_8192_SHA256,

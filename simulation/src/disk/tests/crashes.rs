@@ -1,4 +1,4 @@
-//! What a crash may take, over many seeds.
+//! Tests, over many seeds, which data a crash is allowed to lose.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::*;
 /// Crashes of one disk after the other.
 const SEEDS: u64 = 300;
 
-/// What a disk must hold after a crash: the state at the last sync, with a prefix of the changes since.
+/// A model of the valid disk contents after a crash: the state at the last sync, plus any prefix of the later changes.
 #[derive(Default)]
 struct Model {
     synced: Log,

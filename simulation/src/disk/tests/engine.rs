@@ -1,4 +1,4 @@
-//! The behaviour that the engine on sled is tested for.
+//! Tests that the simulated storage engine has the behavior that the sled engine's tests require.
 
 use carrack_raft::engine::{EngineError, Slot};
 

@@ -1,4 +1,4 @@
-//! Faults by rate and by order, what they leave, and the journal.
+//! Tests of random and one-off disk faults, their effects on the data, and the disk journal.
 
 use carrack_raft::engine::{EngineError, Slot};
 

@@ -1,4 +1,4 @@
-//! Files and keys.
+//! Tests of file and key storage on a simulated disk.
 
 use std::io::{Read, Write};
 

@@ -1,4 +1,5 @@
-//! A whole replica on a simulated disk: it goes on after each crash, and refuses a disk that has forgotten something.
+//! Tests of a complete Raft replica on a simulated disk. The replica must recover from every crash, and must refuse to
+//! start on a disk that has lost durable data.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

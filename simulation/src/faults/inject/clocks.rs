@@ -1,4 +1,4 @@
-//! Starts servers with a wrong clock.
+//! Injects faults that start servers with a wrong clock.
 
 use super::{Cure, Injector, Sim, Target};
 use crate::{faults::Action, world::shared::Job};

@@ -1,4 +1,4 @@
-//! Faults of disks: what fails while a disk is in use, and what a killed process finds of its own.
+//! Injects disk faults: I/O errors while a server is running, and damage that a killed server finds when it restarts.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Looks after the processes, as a service manager would, and heals the world at its end.
+//! Supervises the simulated processes like a service manager, and heals the faults at the end of a simulation run.
 
 use std::time::Duration;
 

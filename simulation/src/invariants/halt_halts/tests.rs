@@ -1,4 +1,4 @@
-//! Halts decided, heard, heard late and not heard: what is good, and what is found.
+//! Tests of the `halt_halts` invariant with halts that are replicated promptly, late or never.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const MOST: Duration = Duration::from_secs(60);
 /// The time of the entry with an index here.
 const EACH: Duration = Duration::from_secs(1);
 
-/// A world whose datacenters decide one entry after the other.
+/// A test fixture that applies entries in several datacenters, one at a time.
 struct Story {
     trial: Trial,
     invariant: HaltHalts,

@@ -1,4 +1,4 @@
-//! Made-up states of one server with roots.
+//! Builds synthetic single-server states with CA roots, for unit tests of the invariants.
 
 use std::sync::Arc;
 

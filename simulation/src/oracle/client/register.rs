@@ -1,11 +1,11 @@
-//! What is certain about one register: which values were asked for, since when each has certainly been written, and which
-//! write certainly came after which.
+//! Tracks the known facts about one register: which values clients tried to write, the time by which each value was
+//! definitely written, and which writes definitely happened after others.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::oracle::history::{Answer, Begun, Expected, Moment, Operation, OperationId, Outcome, Revision, Value};
 
-/// A write of a value.
+/// An attempt to write a value to a register.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     /// What was asked.
@@ -18,7 +18,7 @@ pub(super) struct Write {
     happened_at: Option<Moment>,
 }
 
-/// How it is known that a write has happened.
+/// The evidence that a write took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Known {
     /// Its client was told.
@@ -27,7 +27,7 @@ pub(super) enum Known {
     FoundBy(Arc<str>),
 }
 
-/// A write or a delete that has certainly happened.
+/// A write or delete that definitely took effect.
 #[derive(Clone, Debug)]
 pub(super) struct Certain {
     /// When it began: what had certainly happened before is older.
@@ -40,7 +40,7 @@ pub(super) struct Certain {
     pub(super) shown_by: String,
 }
 
-/// One register.
+/// The known facts about one register.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Register {
     writes: BTreeMap<Value, Write>,

@@ -1,4 +1,4 @@
-//! Tests of `oracle::client`.
+//! Tests for `oracle::client`.
 
 use super::*;
 use crate::oracle::{
@@ -26,7 +26,7 @@ fn replace(expected: u64, new: u64) -> Action {
     Action::CompareAndSet { expected: Expected::Value(Value(expected)), new: Value(new) }
 }
 
-/// A client, what it asks, and how that ends.
+/// A client's name, its request and the request's outcome.
 type Step = (&'static str, Action, Outcome);
 
 /// Tells one operation after the other; the anomaly of the last one, and none before it.

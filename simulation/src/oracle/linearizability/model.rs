@@ -1,17 +1,17 @@
-//! The operations of one register as steps that need a state and give one.
+//! Models the operations on one register as steps, each with a precondition and a resulting state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::oracle::history::{Action, Answer, Expected, Moment, Observed, Operation, Outcome, Revision, Value};
 
-/// What the register holds: nothing, a value that no answer and no question names, or one of the named values.
+/// The state of the register: empty, a value that no request or response refers to, or one of the referenced values.
 pub(super) type State = usize;
 /// Nothing.
 pub(super) const ABSENT: State = 0;
 /// A value that nobody names: which of them makes no difference to anybody.
 pub(super) const UNNAMED: State = 1;
 
-/// What a step needs in order to happen as it was seen.
+/// The register state that a step requires in order to produce its observed result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
     /// Any state.
@@ -24,7 +24,7 @@ pub(super) enum Needs {
     UnseenRevision,
 }
 
-/// One operation that takes part in the search.
+/// One operation in the linearizability search.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
     /// Its position among the operations.
@@ -39,7 +39,7 @@ pub(super) struct Step {
     pub(super) gives: Option<State>,
 }
 
-/// The steps of one register.
+/// The input of the linearizability search: all steps on one register.
 pub(super) struct Problem {
     /// The steps that must happen, in the order of their begins.
     pub(super) known: Vec<Step>,
@@ -95,7 +95,7 @@ pub(super) fn has_changed(operation: &Operation) -> bool {
 
 struct WrongAnswer;
 
-/// The values that somebody names, and the values of revisions.
+/// The mapping from referenced values to states, and from revisions to values.
 struct Names {
     states: BTreeMap<Value, State>,
     revisions: BTreeMap<Revision, Value>,

@@ -1,11 +1,12 @@
-//! The search for an order of the steps. A configuration is what has happened and what the register holds; each is tried
-//! once. Unknown steps happen only where the next known one needs them: elsewhere they would change nothing, or can wait.
+//! Searches for a valid linearization of the steps. A configuration consists of the steps applied so far and the
+//! register's state, and each configuration is visited once. A step with an unknown outcome is applied only when the
+//! next known step requires it, because it would otherwise have no effect or could be applied later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::{ABSENT, Needs, Problem, State, UNNAMED};
 
-/// How a search ended.
+/// The result of a linearizability search.
 pub(super) enum Ending {
     /// There is an order.
     Found,
@@ -20,7 +21,7 @@ pub(super) enum Ending {
     GaveUp,
 }
 
-/// A step by its place in the problem.
+/// A reference to a known or unknown step, by its index in the search problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Name {
     Known(usize),
@@ -64,7 +65,7 @@ impl Configuration {
     }
 }
 
-/// The unknown steps that have happened, those that are interchangeable only as their number.
+/// The steps with unknown outcomes that have been applied. Interchangeable steps are only counted.
 struct Spent {
     deletes: usize,
     needless_writes: usize,
@@ -80,7 +81,7 @@ impl Spent {
     }
 }
 
-/// The configurations that were tried.
+/// The set of configurations that the search has already visited.
 #[derive(Default)]
 struct Tried(BTreeMap<(usize, Vec<usize>, State), Vec<Spent>>);
 
@@ -106,7 +107,7 @@ struct Node {
     lost: Option<State>,
 }
 
-/// One search.
+/// The state of one linearizability search.
 pub(super) struct Search<'a> {
     problem: &'a Problem,
     writers: BTreeMap<State, Vec<Name>>,

@@ -1,4 +1,4 @@
-//! Tests of `oracle::linearizability`.
+//! Tests for `oracle::linearizability`.
 
 use super::*;
 use crate::oracle::{
@@ -6,7 +6,7 @@ use crate::oracle::{
     history::{Action, Answer, Begun, Expected, Observed, Revision},
 };
 
-/// Operations of one register by hand.
+/// A builder for an explicit history of one register.
 #[derive(Default)]
 struct Story(History);
 

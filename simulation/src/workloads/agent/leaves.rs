@@ -1,5 +1,6 @@
-//! Leaves of an agent: each is of the identity that was asked for, with the key that comes with it, whole, in order, alive by the
-//! agent's clock, and under a root that is in its bundle and in that of every other agent that hears its servers.
+//! Requests leaf certificates from an agent and validates them. Each must have the requested identity, match the
+//! returned key, have a complete and ordered chain, and be valid according to the agent's clock. Its root must be in
+//! the trust bundle of that agent and of every other agent that is connected to its servers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -61,7 +62,7 @@ pub(super) async fn run(mut beside: Beside) {
     }
 }
 
-/// The newest index of each service.
+/// The latest blocking query index for each service.
 #[derive(Default)]
 struct Indices(BTreeMap<String, u64>);
 
@@ -109,7 +110,7 @@ async fn herd(beside: &Beside) {
     }
 }
 
-/// A leaf that is asked for.
+/// An in-flight request to an agent for a leaf certificate.
 pub(super) struct Asking {
     shared: Arc<Shared>,
     agent: Arc<AgentHost>,
@@ -244,7 +245,7 @@ impl Asking {
     }
 }
 
-/// What an agent answered.
+/// The certificate, chain and key that an agent returned.
 pub(super) struct Found {
     certificate: Der,
     chain: Vec<Der>,

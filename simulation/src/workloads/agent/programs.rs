@@ -1,4 +1,5 @@
-//! Programs that get their identity at their agent's socket: each is one service, by its user, and gets that service's leaf and no other's.
+//! Simulates programs that fetch their identity from the agent's socket. Each program's Unix user maps to one service,
+//! and the program must receive only that service's certificate.
 
 use std::{sync::Arc, time::Duration};
 

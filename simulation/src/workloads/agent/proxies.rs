@@ -1,5 +1,6 @@
-//! A proxy on each agent's host, with a program behind it that repeats what it hears, and one that talks to another host's through it. What
-//! comes back has passed an open connection: whether that may still be, `deny_takes_effect` judges as it judges an agent's answer.
+//! Runs a proxy on each agent's host, with an echo server behind it and a client that connects through it to another
+//! host's echo server. Each echoed message proves that the connection was still open. `deny_takes_effect` checks that
+//! this was allowed, with the same rules as for an agent's authorization response.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -38,7 +39,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 /// A proxy asks its agent again within this after something has changed: the agent may have to log it in anew.
 pub(super) const ASKED_AGAIN_MICROS: u64 = 2_000_000;
 
-/// Who talks to whom.
+/// The source and destination services of a proxied connection.
 struct Pair {
     source: String,
     /// The user that the proxy runs as.

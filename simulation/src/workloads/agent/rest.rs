@@ -1,5 +1,6 @@
-//! At its end every agent that is up has come back to its servers: it has the primary's bundle, answers with it, decides by the
-//! intentions that there are, and has leaves with more than a third of their lives left.
+//! Checks at the end of a run that every running agent has reconnected and converged. Each agent must serve the
+//! primary's trust bundle, enforce the current intentions, and hold certificates with more than a third of their
+//! lifetime left.
 
 use carrack_authority::{
     State,

@@ -1,5 +1,5 @@
-//! An upstream that keeps using a certificate after its revocation, as a thief would. This workload holds both ends of a connection through
-//! the host's proxy, and `deny_takes_effect` checks every message that arrives.
+//! Simulates an upstream that keeps using a revoked certificate, as an attacker with a stolen key would. This workload
+//! holds both ends of a connection through the host's proxy, and `deny_takes_effect` checks every message that arrives.
 
 use std::{io, time::Duration};
 

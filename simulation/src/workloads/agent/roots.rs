@@ -1,4 +1,5 @@
-//! The bundle, as an agent has it: its index never goes back while its process lives, whichever server it follows.
+//! Watches an agent's trust bundle and checks that its index never decreases while the agent's process runs, even if
+//! the agent switches servers.
 
 use carrack_authority::{id::Revision, x509::pem};
 use rand::RngExt;

@@ -1,4 +1,5 @@
-//! Tokens that are deleted while an agent's workloads use them: a blocking query ends with the refusal, and nothing more is answered.
+//! Deletes tokens while an agent's workloads are using them. The agent must end open blocking queries with an error and
+//! reject all later requests with the token.
 
 use std::time::Duration;
 

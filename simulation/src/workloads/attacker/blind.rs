@@ -1,4 +1,4 @@
-//! A TLS client that believes whoever answers: an attacker has nothing to lose.
+//! A TLS client for the simulated attacker that accepts any server certificate.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Bodies that are no requests: cut, huge, nested without end, with fields that nobody knows. The attacker has stolen the
-//! operator's token for this: that a body is refused must not hang on the token.
+//! Sends malformed request bodies: truncated, oversized, deeply nested, or with unknown fields. The simulated attacker
+//! uses the operator's token, because these bodies must be rejected even with a valid token.
 
 use bytes::Bytes;
 use rand::{RngExt, seq::IndexedRandom};

@@ -1,4 +1,5 @@
-//! Joins that must not be: with a used token and another key, a made-up one, one for another name, one that has ended.
+//! Attempts server joins that must be rejected: a used token with a different key, a forged token, a token for another
+//! node name, and an expired token.
 
 use std::sync::Arc;
 

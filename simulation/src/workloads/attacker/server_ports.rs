@@ -1,5 +1,5 @@
-//! The attacker at the ports on which servers speak to each other: with a workload's leaf, with a server certificate of his own CA,
-//! with none. That any call is answered is the violation `leaf_is_no_server`.
+//! Connects the simulated attacker to the server-to-server ports with a workload's certificate, a server certificate
+//! from the attacker's own CA, or no certificate. Any call that is served violates `leaf_is_no_server`.
 
 use std::{error::Error as _, sync::Arc};
 
@@ -35,7 +35,7 @@ use crate::{
     world::network::SimulatedNetwork,
 };
 
-/// The ports on which servers speak to each other.
+/// A port that carries server-to-server traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServerPort {
     Raft,
@@ -54,7 +54,7 @@ impl ServerPort {
 /// The life of a made-up certificate.
 const LIFE: std::time::Duration = std::time::Duration::from_secs(86_400);
 
-/// A root of a server CA, with its key as it is sealed to the server from whose disk it was copied.
+/// A server CA root copied from a server's disk. Its private key is still sealed to that server.
 pub(super) struct StolenRoot {
     host: String,
     root: Arc<Root>,

@@ -1,4 +1,4 @@
-//! Tests of `handshake`.
+//! Tests for `handshake`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Certificate requests that must never be signed, as an attacker with a valid token writes them.
+//! Builds CSRs that must never be signed, like those that an attacker with a valid token would send.
 
 use carrack_authority::{
     key::{Der, Signer},
@@ -55,7 +55,7 @@ pub(in crate::workloads) fn with_names(signer: &dyn Signer, uris: &[String], dns
     Der::from(request.der().as_ref())
 }
 
-/// A key of ours as rcgen takes one.
+/// An adapter that lets rcgen sign with a carrack `Signer`.
 struct AsSigningKey<'a>(&'a dyn Signer);
 
 impl rcgen::PublicKeyData for AsSigningKey<'_> {

@@ -1,5 +1,5 @@
-//! What the operator proves of a datacenter: that it reads and writes when it is healed, and that a secondary issues without the
-//! primary, or says why it cannot.
+//! The operator's liveness checks. Each datacenter must serve reads and writes after its faults are healed. A secondary
+//! must issue certificates without the primary, or report why it cannot.
 
 use std::sync::Arc;
 

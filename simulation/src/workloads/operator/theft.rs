@@ -1,4 +1,5 @@
-//! The disk of a server that was removed from the primary turns out to be in other hands.
+//! Simulates the operator's response when the disk of a server that was removed from the primary datacenter turns out
+//! to be compromised.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Tokens of one datacenter: they are honoured there, also when the primary makes another one with their public id or their secret, and
-//! nowhere else (Consul's CVE-2020-13170).
+//! Tests datacenter-local tokens. A local token must be rejected in other datacenters (Consul's CVE-2020-13170). It
+//! must keep working in its own datacenter, even if the primary creates a token with the same accessor ID or secret.
 
 use carrack_daemon::server::error_reason::ErrorReason;
 use rand::RngExt;
@@ -26,7 +26,7 @@ pub(super) fn travellers(worker: &Worker) -> Vec<(usize, Client)> {
     others.filter_map(client).collect()
 }
 
-/// What the primary makes that is like a local token.
+/// The field, if any, in which a new token in the primary collides with a local token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Like {
     Nothing,

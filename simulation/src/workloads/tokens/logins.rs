@@ -1,4 +1,5 @@
-//! Tokens of logins: from the deletion of their auth method on they entitle to nothing, as `no_issue_after_delete` has it.
+//! Tests tokens that were created by a login. They must authorize nothing after their auth method is deleted, which
+//! `no_issue_after_delete` checks.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};

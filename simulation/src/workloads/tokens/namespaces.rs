@@ -1,5 +1,5 @@
-//! Two teams with a `web` each: nobody gets the other's, and from a namespace's deletion on nobody gets any in it, as
-//! `no_issue_after_delete` has it.
+//! Tests two namespaces that each have a service named `web`. Neither may get certificates for the other's service, and
+//! no certificate may be issued in a deleted namespace. `no_issue_after_delete` checks both rules.
 
 use carrack_authority::acl::AccessorId;
 use rand::RngExt;

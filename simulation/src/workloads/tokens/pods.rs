@@ -1,5 +1,5 @@
-//! Logins with the tokens of Kubernetes service accounts, as `login_is_reviewed` has them: of accounts that stand, that are deleted while
-//! their login is in use, and with tokens that are for somebody else.
+//! Logs in with Kubernetes service account tokens, which `login_is_reviewed` checks. It covers existing accounts,
+//! accounts that are deleted while their login is in use, and tokens for a different audience.
 
 use rand::RngExt;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Tokens that may be a service by their role alone: from the role's deletion on they may not, as `no_issue_after_delete` has it.
+//! Tests tokens that get a service identity only through a role. They must lose that identity when the role is deleted,
+//! which `no_issue_after_delete` checks.
 
 use rand::RngExt;
 use serde_json::{Value, json};
